@@ -101,7 +101,7 @@ class JoinRecord(Struct, frozen=True):
 
     @property
     def problem(self) -> AwaitsSettings:
-        return AwaitsSettings(self.line, self.invitation.inviter.id)
+        return AwaitsSettings(self.invitation.inviter.id, self.line)
 
 
 def save_join_record(home: Home, record: JoinRecord) -> None:
@@ -121,7 +121,7 @@ def awaited_admission(home: Home) -> AwaitsAdmission | None:
     with suppress(ValueError, OperatorError):
         record = _read(home.finished_join_file)
         if record is not None and not any(home.markers_dir.glob("*.json")):
-            return AwaitsAdmission(record.line, record.invitation.inviter.id)
+            return AwaitsAdmission(record.invitation.inviter.id)
     return None
 
 

@@ -55,17 +55,22 @@ class NotActivatedOrJoining(NotActivated, frozen=True):
 class AwaitsAdmission(Problem, frozen=True):
     code = "waiting-to-join"
     message = "this replica has its settings, but is not a member yet"
-    advice = "Unless it is still running, repeat {run} on {inviter}"
-    command = "cmkms cluster add {line}"
+    advice = (
+        "If {run} is no longer running on {inviter}, repeat it there, with the line that `cmkms identity show` prints "
+        "here"
+    )
+    command = "cmkms cluster add LINE"
     run_on = "{inviter}"
 
-    line: str
     inviter: str
 
 
 class AwaitsSettings(AwaitsAdmission, frozen=True):
     message = "this replica is waiting to join, and has no settings or keys yet"
     advice = "While it is running, run {run} on {inviter}"
+    command = "cmkms cluster add {line}"
+
+    line: str
 
 
 class GuardNotActivated(NotActivated, frozen=True):

@@ -383,7 +383,7 @@ _LOST = guards.GuardLost(
 )
 _LOOPBACK = host.Unreachable("kms-0", network.ListensOnLoopback("kms-0:9430", "kms-0", 9430, "127.0.1.1"))
 _REJECTED = network.RelayRejects(f"kms-0#{'5e' * 32}")
-_AWAITS_ADMISSION = membership.AwaitsAdmission(f"kms-0=10.0.0.10:9430#{'5e' * 32}", "kms-1")
+_AWAITS_ADMISSION = membership.AwaitsAdmission("kms-1")
 _UNPROVEN = guards.GuardAwaitsProof(HEIGHT + 1)
 _COMPLAINT = f"the node is asking for chain 'provider', but its address is configured for {CHAIN!r}"
 _CONFLICT = "cmkms already signed a different block there"

@@ -225,7 +225,7 @@ def test_host_whose_admission_was_interrupted_says_so_and_is_admitted_later(site
         return " ".join(joiner.operator.at_home("status").out.split())
 
     wait_until(lambda: "has its settings, but is not a member yet" in status(), logs=status)
-    assert joiner.line in status()
+    assert "cluster add LINE" in status()
     assert "cluster activate" not in status()
     assert site.add(joiner.line).code == 0
     wait_until(lambda: "not a member yet" not in status(), logs=status)
