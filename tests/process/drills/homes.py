@@ -126,7 +126,7 @@ async def invite(site, new, sponsor):
         machine.home.parent.mkdir(exist_ok=True)
         own = ("--id", machine.name, "--raft-addr", machine.raft_address, "--http-addr", machine.http_addr)
         result = await site.terminal.run(machine, "init", "--join", invitation, *own, *flags)
-        machine.fingerprint = re.search("#([0-9a-f]{64})", result.out)[1]
+        machine.fingerprint = re.search(r"cluster add \S+#([0-9a-f]{64})", result.out)[1]
 
     await together(join(machine) for machine in new)
     if layout.has_shares and len(new) > 1:
