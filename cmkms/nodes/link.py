@@ -215,14 +215,14 @@ class NodeLink:
 
     def status(self) -> ConnectionStatus:
         connection = self.connection
-        since = rfc3339((connection.since if connection else self._dialing_since).unix)
-        if connection is None:
-            return self._dialing_status(since)
+        # A relay holds an unlisted caller for a moment before each rejection, so an open connection proves nothing yet.
+        if connection is None or self.rejection is not None:
+            return self._dialing_status(rfc3339(self._dialing_since.unix))
         requests = self._past_request_count + connection.requests
         return ConnectionStatus(
             self._name,
             self._state,
-            since,
+            rfc3339(connection.since.unix),
             connection.complaint,
             connection.remote_id,
             requests,

@@ -67,6 +67,13 @@ async def test_replacement_learns_its_entry_and_takes_the_place_of_the_old_repli
         assert connected(relays) == {"kms-0": True, "kms-1": True, "kms-2": False}
 
 
+async def test_status_keeps_the_rejection_while_the_next_attempt_is_held(relays):
+    async with new_replica(relays) as (harness, link):
+        await harness.trouble(ConnectionProblemKind.NOT_LISTED)
+        await eventually(lambda: link.connection is not None)
+        assert f'"{NEW_ENTRY}"' in link.status().detail
+
+
 async def test_rejection_from_a_relay_with_another_id_is_ignored(relays):
     async with new_replica(relays, f"{'ab' * 20}@") as (harness, link):
         await harness.trouble(ConnectionProblemKind.WRONG_ID)
