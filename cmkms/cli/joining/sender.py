@@ -38,8 +38,8 @@ _CHUNK_BYTES: Final = 16 * 1024
 _NOT_CHANGED: Final = "The membership has not changed"
 
 
-def deliver(home: str | None, joiners: Sequence[Peer], deadline: Deadline) -> None:
-    """Set up each of the `joiners` that is waiting for it, and return once all of them are running as replicas.
+def deliver(home: str | None, joiners: Sequence[Peer], deadline: Deadline) -> list[Peer]:
+    """Set up each of the `joiners` that is waiting for it, and return those once all are running as replicas.
 
     Raises:
         OperatorError: If a key cannot be read, or a host refuses its settings.
@@ -52,6 +52,7 @@ def deliver(home: str | None, joiners: Sequence[Peer], deadline: Deadline) -> No
         deadline.wait_for(partial(delivery.set_up, joiner), _NOT_CHANGED)
     for joiner in waiting:
         deadline.wait_for(partial(delivery.require_running, joiner), f"{_NOT_CHANGED}. Check the log on {joiner.id}")
+    return waiting
 
 
 class _Delivery:

@@ -28,12 +28,8 @@ from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
-from cmkms.replica.control.replies import (
-    MachinesReply,
-)
-from cmkms.replica.control.requests import (
-    PlanChange,
-)
+from cmkms.replica.control.replies import MachinesReply
+from cmkms.replica.control.requests import PlanChange
 
 _RESTORE_SECONDS: Final = 15.0
 """Time allowed for putting the peer list back after a refusal, by which time the command's own timeout has passed."""
@@ -72,8 +68,8 @@ def add(
     confirm("Continue?", yes=yes)
 
     check = SigningCheck(chain_clients)
-    if joining and not was_removed(cluster):
-        deliver(home, [new[name] for name in joining], deadline)
+    may_deliver = joining and not was_removed(cluster)
+    delivered_to = deliver(home, [new[name] for name in joining], deadline) if may_deliver else []
     save_peers(replica, cluster, new=new | own_entry, removed=(), deadline=deadline)
     if was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {describe_removed(cluster)}")
@@ -86,6 +82,8 @@ def add(
             # A standalone replica keeps its real address, because a saved list overrides the one in config.toml.
             former_peers = [str(peer) for peer in own_entry.values()] or cluster.peers
             set_peers(replica, former_peers, Deadline(_RESTORE_SECONDS))
+            for peer in delivered_to:
+                typer.echo(f"{peer.id} keeps what it received. To give up, run `cmkms cluster remove {peer.id}` there.")
             raise
     approve(chain_clients, lambda _: request, deadline)
     # Even if all were already members, an earlier run may have been interrupted before these steps.

@@ -17,14 +17,8 @@ from cmkms.config.model import Peer
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import chain_of
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
-from cmkms.replica.control.replies import (
-    MachinesReply,
-    ServedKey,
-)
-from cmkms.replica.control.requests import (
-    GetMachines,
-    SetPeers,
-)
+from cmkms.replica.control.replies import MachinesReply, ServedKey
+from cmkms.replica.control.requests import GetMachines, SetPeers
 
 _SETTLE_SECONDS: Final = 5.0
 """Time allowed for a newly started replica to connect, learn its peers' versions and fetch missing keys."""

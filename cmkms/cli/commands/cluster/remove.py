@@ -23,16 +23,12 @@ from cmkms.cli.open_chains import require_active, saved_config
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm
+from cmkms.config.invitation import awaited_admission
 from cmkms.config.syntax import parse_replica_id
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import chain_of
-from cmkms.replica.control.replies import (
-    MachinesReply,
-)
-from cmkms.replica.control.requests import (
-    GetMachines,
-    PlanChange,
-)
+from cmkms.replica.control.replies import MachinesReply
+from cmkms.replica.control.requests import GetMachines, PlanChange
 from cmkms.replica.home.stored_members import has_been_removed
 
 
@@ -46,7 +42,7 @@ def remove(
     """Remove replicas from a running cluster.
 
     Run this on any member. The command changes nothing unless the remaining replicas can sign. On a replica that it
-    removes, or that has already been removed, it also erases that host's copies of the key.
+    removes, or that has already been removed or was never admitted, it also erases that host's copies of the key.
     """
     deadline = Deadline(seconds)
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
@@ -54,8 +50,8 @@ def remove(
     own_copies = None
     if config is not None and config.id in removed:
         own_copies = KeyCopies(config)
-        if has_been_removed(config):
-            typer.echo(f"{config.id} has already been removed.")
+        if has_been_removed(config) or awaited_admission(config.home):
+            typer.echo(f"{config.id} is not a member, according to its own records.")
             own_copies.require_backup(backed_up=backed_up, yes=yes)
             own_copies.erase_all()
             return

@@ -16,14 +16,8 @@ from cmkms.cli.terminal import confirm, printable
 from cmkms.config.syntax import parse_replica_id
 from cmkms.core.errors import OperatorError, TryAgainError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
-from cmkms.replica.control.replies import (
-    MachinesReply,
-)
-from cmkms.replica.control.requests import (
-    GetMachines,
-    PlanChange,
-    RenewGuard,
-)
+from cmkms.replica.control.replies import MachinesReply
+from cmkms.replica.control.requests import GetMachines, PlanChange, RenewGuard
 
 
 def renew_guard(

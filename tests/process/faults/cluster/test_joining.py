@@ -231,6 +231,22 @@ def test_host_whose_admission_was_interrupted_says_so_and_is_admitted_later(site
     wait_until(lambda: "not a member yet" not in status(), logs=status)
 
 
+def test_host_that_is_refused_after_the_delivery_can_erase_the_key(site):
+    joiner = site.joiner("kms-1")
+    unreachable = f'validator_addr = "tcp://127.0.0.1:{free_port()}"\n'
+    joiner.operator.config_file.write_text(unreachable + joiner.operator.config_file.read_text())
+
+    result = site.add(joiner.line, seconds=PATIENCE)
+    assert "The membership was not changed" in result.failed
+    assert "run `cmkms cluster remove kms-1` there" in result.out
+    assert "add --backed-up" in joiner.operator.refused("cluster", "remove", "kms-1")
+    assert site.has_key(joiner)
+
+    assert joiner.operator.at_home("cluster", "remove", "kms-1", "--backed-up").code == 0
+    assert not site.has_key(joiner)
+    site.validator.node.wait_for_signature()
+
+
 @pytest.mark.skipif(bool(why_none()), reason=why_none())
 def test_standalone_replica_prints_its_relays_command_and_switches_over(tmp_path, monkeypatch):
     monkeypatch.setattr(signer_process, "launch", fork_server.launch_anew)  # That server is outside the namespace.
