@@ -12,7 +12,8 @@
 #                         are healthy. Then wait until the cluster is healthy again.
 #   install.sh --relay USER OPTIONS...
 #                         As root, on the host of a node that runs as USER: install the cmkms-relay service with the given
-#                         `cmkms relay` options (docs/INSTALL.md). Without USER, upgrade and restart the existing relay.
+#                         `cmkms relay` options (docs/INSTALL.md). For a further node on this host, add
+#                         `--home /var/lib/cmkms-relay-PORT`. Without USER, upgrade and restart the existing relays.
 #   install.sh --kms-server NUMBER URL
 #                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
 #                         print its entry for the shared configuration file, and create its recovery key if it has none.
@@ -238,6 +239,27 @@ join_cluster() {
     [ -z "$starts" ] || start_replica >/dev/null
 }
 
+# Set `relay` to the home that the options name, if any. Each relay's service has the name of its home.
+choose_relay() {
+    while [ $# != 0 ]; do
+        case $1 in
+        --home) relay=${2:-} ;;
+        --home=*) relay=${1#*=} ;;
+        esac
+        shift
+    done
+    printf '%s\n' "$relay" | grep -qxE '/var/lib/cmkms-relay(-[0-9]+)?' ||
+        fail "--home: a relay's service needs /var/lib/cmkms-relay or, for a further node, /var/lib/cmkms-relay-PORT"
+}
+
+# Print the relays' services, except for any that was disabled and could displace the signer that its node has now.
+relays_in_use() {
+    for candidate in "$relay" "$relay"-[0-9]*; do
+        name=${candidate##*/}
+        if running "$name" || systemctl --quiet is-enabled "$name" 2>/dev/null; then echo "$name"; fi
+    done
+}
+
 # The relay runs as the node's user, which has access to the node's socket.
 make_relay() {
     user=$1
@@ -246,8 +268,17 @@ make_relay() {
     install -d -m 0700 "$relay"
     chown -R "$user:" "$relay"
     runuser -u "$user" -- "$program/bin/cmkms" relay --save --home "$relay" "$@"
-    mkdir -p /etc/systemd/system/cmkms-relay.service.d
-    printf '[Service]\nUser=%s\n' "$user" >/etc/systemd/system/cmkms-relay.service.d/user.conf
+    service=${relay##*/}
+    drop_ins=/etc/systemd/system/$service.service.d
+    mkdir -p "$drop_ins"
+    printf '[Service]\nUser=%s\n' "$user" >"$drop_ins/user.conf"
+    [ "$service" = cmkms-relay ] || cat >"$drop_ins/home.conf" <<END
+[Service]
+ExecStart=
+ExecStart=$program/bin/cmkms relay --home $relay
+StateDirectory=
+StateDirectory=$service
+END
 }
 
 # Tell the relay in this service to hand over to the other one, and wait until it has exited.
@@ -260,22 +291,34 @@ hand_over() {
 # reconnects. Neither relay is stopped unless the other one is running.
 restart_relay() (
     trap '' HUP INT TERM
-    standby=cmkms-relay-standby
+    standby=$1-standby
     standby_unit=/run/systemd/system/$standby.service
-    if systemctl --quiet is-active cmkms-relay; then
-        hand_over $standby # A failed upgrade may have left it running.
-        { systemctl cat cmkms-relay && printf '\n[Service]\nRestart=no\n'; } >$standby_unit
+    if running "$1"; then
+        hand_over "$standby" # A failed upgrade may have left it running.
+        { systemctl cat "$1" && printf '\n[Service]\nRestart=no\n'; } >"$standby_unit"
         systemctl daemon-reload
-        systemctl start $standby || fail "the new relay does not start, so the old one was left running. See: journalctl -u $standby"
-        hand_over cmkms-relay
+        systemctl start "$standby" || fail "the new relay does not start, so the old one was left running. See: journalctl -u $standby"
+        hand_over "$1"
     fi
-    systemctl start cmkms-relay || fail "the relay does not start. See journalctl -u cmkms-relay, then run install.sh --relay again"
-    if [ -e $standby_unit ]; then
-        hand_over $standby
-        rm $standby_unit
+    systemctl start "$1" || fail "the relay does not start. See journalctl -u $1, then run install.sh --relay again"
+    if [ -e "$standby_unit" ]; then
+        hand_over "$standby"
+        rm "$standby_unit"
         systemctl daemon-reload
     fi
 )
+
+# A further relay's unit is a copy of the first one's, and its drop-ins give it its own user and home.
+run_relay() {
+    if [ "$1" != cmkms-relay ]; then
+        mkdir -p /usr/local/lib/systemd/system
+        systemctl cat cmkms-relay >"/usr/local/lib/systemd/system/$1.service"
+        systemctl daemon-reload
+    fi
+    systemctl enable "$1"
+    restart_relay "$1"
+    echo "The relay is running. To see its log: journalctl -u $1"
+}
 
 make_key_server() {
     getent passwd kms-server >/dev/null ||
@@ -329,16 +372,20 @@ esac
 [ "$(id -u)" = 0 ] || fail "needs root; to install only the program as another user, run: install.sh DIR"
 if [ "${1:-}" = --relay ]; then
     shift
-    [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
+    choose_relay "$@"
+    services=
+    if [ $# = 0 ]; then
+        services=$(relays_in_use)
+        [ -n "$services" ] || [ -e "$relay/config.toml" ] ||
+            fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
+    fi
     install_program "$program-$version"
     protect_key_server
     select_release
     if [ $# != 0 ]; then make_relay "$@"; fi
     install_unit cmkms-relay
     if [ -d /run/systemd/system ]; then
-        systemctl enable cmkms-relay
-        restart_relay
-        echo "The relay is running. To see its log: journalctl -u cmkms-relay"
+        for service in ${services:-${relay##*/}}; do run_relay "$service"; done
     fi
     exit
 fi

@@ -17,7 +17,7 @@ from cmkms.cli.terminal import printable
 from cmkms.config.home import Home
 from cmkms.config.home_kind import HomeKind, check_home
 from cmkms.config.model import HostPort
-from cmkms.config.settings import RELAY_HTTP_ADDR
+from cmkms.config.settings import RELAY_HTTP_ADDR, RELAY_SERVICE_HOME
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import RelayFlags
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
@@ -28,7 +28,6 @@ from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems.actions import Action
 
-_SERVICE: Final = "cmkms-relay"
 _TIMEOUT_SECONDS: Final = 5.0
 
 
@@ -66,7 +65,7 @@ class _RelayStatus(Struct, frozen=True):
 
 def show_relay(home: Home, output: OutputFormat, prefix: str) -> None:
     """Print the relay's status. `prefix` precedes the text form, once the relay has responded."""
-    status, document = _fetch(_http_addr(home))
+    status, document = _fetch(home)
     if output is OutputFormat.JSON:
         typer.echo(document)
         return
@@ -81,7 +80,7 @@ def show_relay(home: Home, output: OutputFormat, prefix: str) -> None:
 
 def check_relay(home: Home) -> None:
     """Raise UnavailableError unless the relay is connected to the node and to a replica."""
-    status, _ = _fetch(_http_addr(home))
+    status, _ = _fetch(home)
     if not status.can_answer:
         raise UnavailableError(f"relay not ready: {status.summary}")
     typer.echo(f"relay ready: {status.summary}")
@@ -98,7 +97,7 @@ def diagnose_relay(home: Home) -> Iterator[Finding]:
         yield Finding("good", "config", f"{home.config_file} is valid; replicas connect to {config.listen}")
         yield _diagnose_node_rpc(config.node_rpc)
     try:
-        status, _ = _fetch(_http_addr(home))
+        status, _ = _fetch(home)
     except CmkmsError as error:
         yield Finding("bad", "relay", str(error))
     else:
@@ -154,13 +153,15 @@ def _http_addr(home: Home) -> HostPort:
     return address
 
 
-def _fetch(address: HostPort) -> tuple[_RelayStatus, str]:
+def _fetch(home: Home) -> tuple[_RelayStatus, str]:
     """Return the relay's status, both parsed and as raw JSON. Raises UnavailableError."""
-    url = f"http://{address}/status"
+    url = f"http://{_http_addr(home)}/status"
     try:
         document = get_status(url, _TIMEOUT_SECONDS, service="relay")
     except UnavailableError as error:
-        raise UnavailableError(f"{error}. To find out more, {Action.READ_LAST_LOG.render(service=_SERVICE)}") from None
+        # The installer names each relay's service after its home.
+        service = home.path.name if str(home.path).startswith(RELAY_SERVICE_HOME) else "cmkms-relay"
+        raise UnavailableError(f"{error}. To find out more, {Action.READ_LAST_LOG.render(service=service)}") from None
     try:
         return read_json_as(document, _RelayStatus), document
     except ValueError:

@@ -365,10 +365,11 @@ CHAIN_TABLE_SETTINGS: Final = (
 )
 """The settings in a `[[chain]]` table."""
 
+RELAY_SERVICE_HOME: Final = "/var/lib/cmkms-relay"
 RELAY_HOME: Final = replace(
     HOME,
     meaning="The relay's home directory, which holds its configuration and identity key.",
-    example="/var/lib/cmkms-relay",
+    example=RELAY_SERVICE_HOME,
     default="~/.cmkms-relay",
     hint="The relay's home directory. Default: ~/.cmkms-relay.",
 )

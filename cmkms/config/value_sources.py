@@ -27,6 +27,7 @@ from cmkms.config.settings import (
     KEY_STORES,
     NEVER_SIGNED,
     NODE_SETTINGS,
+    RELAY_SERVICE_HOME,
     RPC,
     Kind,
     Setting,
@@ -332,7 +333,7 @@ def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Se
     The default is the user's home if it exists, and otherwise the service's.
     """
     default = setting.default or ""
-    service_home = SERVICE_HOME if setting is HOME else setting.example  # The relay's example is its service's home.
+    service_home = SERVICE_HOME if setting is HOME else RELAY_SERVICE_HOME
     has_user_home = os.path.isdir(os.path.expanduser(default))  # noqa: PTH111, PTH112 - these never raise
     if not has_user_home and os.path.isdir(service_home):  # noqa: PTH112 - this never raises
         default = service_home

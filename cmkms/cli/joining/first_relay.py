@@ -29,7 +29,7 @@ from cmkms.config.cutover_record import SignerKind, latest_record
 from cmkms.config.files import is_missing
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.settings import RELAY_HTTP_ADDR, RELAY_PORT, VALIDATOR_ADDR
+from cmkms.config.settings import RELAY_HTTP_ADDR, RELAY_PORT, RELAY_SERVICE_HOME, VALIDATOR_ADDR
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
@@ -92,13 +92,13 @@ def _relay_command(
         "--replica": f"{own.id}#{own.pin}",
     }
     installer = find_installer()
-    is_first = relay.port == RELAY_PORT
-    if is_first and installer is not None:
+    if installer is not None:
         # Only the node's user may connect to its Unix socket.
         user = Path(node.path).stat().st_uid if node.scheme is Scheme.UNIX else config.home.path.stat().st_uid
         program = ["sudo", str(installer), "--relay", user_name(user)]
+        if relay.port != RELAY_PORT:
+            options["--home"] = f"{RELAY_SERVICE_HOME}-{relay.port}"
     else:
-        # A host has only one relay service, so the operator has to supervise this process.
         program = ["cmkms", "relay", "--home", f"{config.home.path}-relay-{relay.port}"]
     status_address = parse_listen_addr(RELAY_HTTP_ADDR.default or "")
     if (free := first_free(status_address)) != status_address:

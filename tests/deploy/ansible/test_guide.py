@@ -298,6 +298,57 @@ def test_cluster_grows_without_a_sentry_and_goes_back_beside_the_node(site, chai
     figure(", ".join(f"{name}: {count} missed blocks" for name, count in costs.items()))
 
 
+def add_second_chain(validator):
+    """Start a chain with a single validator beside the first node, and return a function that waits for its blocks."""
+    validator.run("cometbft init --home second && mv second/config/priv_validator_key.json second.json")
+    validator.run("""sed -i 's/"chain_id": ".*"/"chain_id": "testnet-2"/' second/config/genesis.json""")
+    signer = "tcp://127.0.0.1:26759"
+    validator.run(f"cmkms chain add testnet-2 --key second.json --validator-addr {signer} --rpc http://127.0.0.1:26757")
+    validator.run("cmkms cluster activate testnet-2 --never-signed --yes")
+    ports = f"--p2p.laddr=tcp://127.0.0.1:26756 --rpc.laddr=tcp://127.0.0.1:26757 --priv_validator_laddr={signer}"
+    node = f"/usr/local/bin/cometbft node --home $PWD/second --proxy_app=kvstore {ports}"
+    validator.run(f"sudo systemd-run --unit=second --uid=cometbft --property=Restart=always {node}")
+
+    def committed():
+        return validator.run("sudo journalctl --unit=second").count("committed state")
+
+    def wait_for_blocks():
+        last = committed() + 3
+        wait_until(lambda: committed() >= last, SECONDS, "the second chain advances")
+
+    return wait_for_blocks
+
+
+def test_two_chains_on_one_host_each_get_a_relay_service(site, chain, archive, operator):
+    journey, _ = taken_over(site, chain, archive, operator, is_needed=False)
+    wait_for_second_chain = add_second_chain(operator)
+    wait_for_second_chain()
+    _sentries, invite, join, admit = blocks("QUICKSTART.md", "Growing to three replicas")
+
+    inviting = operator.start(invite)
+    for port in (9440, 9441):
+        operator.run(inviting.expect(rf"sudo \S+/install.sh --relay .*--listen 10.0.0.20:{port} .*\n")[0])
+    invited = inviting.finish()
+    lines = {f"LINE_{number}": journey.join(f"kms-{number}", join, invited) for number in (1, 2)}
+    operator.run(filled(admit, lines), answer="y\n")
+    operator.run("sudo systemctl stop cmkms")
+    wait_for_second_chain()
+    journey.count_missed()
+    assert "replicas connected: 2 of 3" in operator.run("cmkms status --home /var/lib/cmkms-relay-9441")
+
+    services = ("cmkms-relay", "cmkms-relay-9441")
+    before = {site.pid("validator", service) for service in services}
+    operator.run("sudo /opt/cmkms/install.sh --relay")
+    assert before.isdisjoint(site.pid("validator", service) for service in services)
+    wait_for_second_chain()
+    assert journey.count_missed() == 0
+
+    operator.run("sudo systemctl disable --now cmkms-relay && sudo /opt/cmkms/install.sh --relay")
+    states = operator.run(f"sudo systemctl is-active {' '.join(services)}", check=False)
+    assert states.split() == ["inactive", "active"]
+    assert "cmkms-relay-PORT" in operator.run("sudo /opt/cmkms/install.sh --relay cometbft --home /etc", check=False)
+
+
 @either_power
 def test_installed_cluster_takes_over_and_gives_the_key_back(site, chain, is_needed):
     if is_needed:
