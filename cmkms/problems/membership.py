@@ -56,8 +56,8 @@ class AwaitsAdmission(Problem, frozen=True):
     code = "waiting-to-join"
     message = "this replica has its settings, but is not a member yet"
     advice = (
-        "If {run} is no longer running on {inviter}, repeat it there, with the line that `cmkms identity show` prints "
-        "here"
+        "If the admission was interrupted, run {run} on {inviter} again, with the line that `cmkms identity show` "
+        "prints here"
     )
     command = "cmkms cluster add LINE"
     run_on = "{inviter}"
