@@ -143,16 +143,19 @@ class Journey:
         assert "relay" not in member.run(filled(add, {"LINE": line}), answer="y\n")
         return self.count_missed()
 
-    def take_key_off(self):
+    def take_key_off(self, *, adds_host_last):
         remove, stop = blocks("QUICKSTART.md", "Taking the key off the node's host")
         validator = self.validator
-        missed = self.set_up_new_host("kms-0")
+        missed = 0 if adds_host_last else self.set_up_new_host("kms-0")
         validator.run(f"{remove} --backed-up", answer="y\n")  # Without a terminal, the command does not ask.
         secret = json.loads(self.chain.key)["priv_key"]["value"]
         assert validator.run(f"sudo grep -rlF {secret} /var/lib/ || true") == ""
         validator.run(stop)
         del self.members["validator"]
         missed += self.count_missed()
+        if adds_host_last:
+            self.check_status(f"^(?!{TOLERATES_ONE})CAN SIGN")
+            missed += self.set_up_new_host("kms-0")
         self.check_status(f"(?s)^{TOLERATES_ONE}.*precommit\\n")
         assert "replicas connected: 3 of 3" in validator.run("cmkms status")
         return missed
@@ -271,7 +274,7 @@ def test_guide_takes_a_validator_to_other_hosts_and_back(
     costs["the relay"], costs["growing"] = journey.grow(with_sentries=True)
     assert costs["the relay"] <= (0 if is_needed else 2)
     assert costs["growing"] <= per_change
-    costs["taking the key off"] = journey.take_key_off()
+    costs["taking the key off"] = journey.take_key_off(adds_host_last=is_needed)
     assert costs["taking the key off"] <= per_change
 
     assert journey.add_second_node() == 0
