@@ -178,7 +178,7 @@ def test_promoted_sentry_resumes_a_halted_chain_beside_a_second_chain(site, sdk_
     follow_steps(site, promoted)
     first = sdk_chain.wait_for_vote()
     assert sdk_chain.missed(first, sdk_chain.wait_for_vote()) == []
-    assert site.config("kms-0")["chain"][1]["validator_addr"] == ["tcp://10.0.0.20:9441"]
+    assert site.config("kms-0")["chain"][0]["validator_addr"] == ["tcp://10.0.0.20:9441"]
 
 
 def test_new_node_does_not_wait_for_a_replica_that_was_lost_with_the_old_one(site, sdk_chain):

@@ -264,7 +264,7 @@ def test_rerun_after_other_procedures(site, chain, kms):
     site["validator"].run("sh", "-ec", "systemctl stop cmkms-relay; rm -r /var/lib/cmkms-relay")
     reinstalled = site.play()
     assert reinstalled.changed == {*REPLICAS, "validator"}
-    [address] = site.config("kms-0")["chain"][0]["validator_addr"]
+    [address] = site.config("kms-0")["validator_addr"]
     assert re.fullmatch(r"tcp://[0-9a-f]{40}@10.0.0.20:26659", address)
     signatures = kms.calls["Sign"]
     chain.wait_for_vote()
