@@ -12,7 +12,7 @@
 #                         are healthy. Then wait until the cluster is healthy again.
 #   install.sh --relay USER OPTIONS...
 #                         As root, on the host of a node that runs as USER: install the cmkms-relay service with the given
-#                         `cmkms relay` options (docs/INSTALL.md). For a further node on this host, add
+#                         `cmkms relay` options (docs/INSTALL.md). For another node on this host, add
 #                         `--home /var/lib/cmkms-relay-PORT`. Without USER, upgrade and restart the existing relays.
 #   install.sh --kms-server NUMBER URL
 #                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
@@ -104,10 +104,12 @@ require_key_server_support() {
 
 # All services run the program behind the link, so upgrading a replica or a relay also affects a key server's next start.
 protect_key_server() {
-    if running kms-server || systemctl --quiet is-enabled kms-server 2>/dev/null; then require_key_server_support; fi
+    if in_use kms-server; then require_key_server_support; fi
 }
 
 running() { systemctl --quiet is-active "$1" 2>/dev/null; }
+
+in_use() { running "$1" || systemctl --quiet is-enabled "$1" 2>/dev/null; }
 
 turn_link() {
     ln -sfn "$1" "$2.new"
@@ -249,14 +251,14 @@ choose_relay() {
         shift
     done
     printf '%s\n' "$relay" | grep -qxE '/var/lib/cmkms-relay(-[0-9]+)?' ||
-        fail "--home: a relay's service needs /var/lib/cmkms-relay or, for a further node, /var/lib/cmkms-relay-PORT"
+        fail "--home: a relay's service needs /var/lib/cmkms-relay or, for an additional node, /var/lib/cmkms-relay-PORT"
 }
 
 # Print the relays' services, except for any that was disabled and could displace the signer that its node has now.
 relays_in_use() {
     for candidate in "$relay" "$relay"-[0-9]*; do
         name=${candidate##*/}
-        if running "$name" || systemctl --quiet is-enabled "$name" 2>/dev/null; then echo "$name"; fi
+        if in_use "$name"; then echo "$name"; fi
     done
 }
 
@@ -308,7 +310,7 @@ restart_relay() (
     fi
 )
 
-# A further relay's unit is a copy of the first one's, and its drop-ins give it its own user and home.
+# An additional relay's unit is a copy of the first one's, and its drop-ins give it its own user and home.
 run_relay() {
     if [ "$1" != cmkms-relay ]; then
         mkdir -p /usr/local/lib/systemd/system

@@ -336,7 +336,7 @@ def test_two_chains_on_one_host_each_get_a_relay_service(site, chain, archive, o
     operator.run(filled(admit, lines), answer="y\n")
     operator.run("sudo systemctl stop cmkms")
     wait_for_second_chain()
-    journey.count_missed()
+    journey.count_missed()  # Start counting anew, because other tests bound what growing costs.
     assert "replicas connected: 2 of 3" in operator.run("cmkms status --home /var/lib/cmkms-relay-9441")
 
     services = ("cmkms-relay", "cmkms-relay-9441")
