@@ -30,11 +30,7 @@ HEADINGS = ("chains", "votes/s", "p50 ms", "p99 ms", "CPU ms/vote", "MB", "failo
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The measurements for one number of chains. CPU time and memory are per replica.
-
-    Attributes:
-        failover: Seconds from `kill -9` of the leader until every chain has signed a vote that was requested after it.
-    """
+    """The measurements for one number of chains. CPU time and memory are per replica."""
 
     chains: int
     votes: float
@@ -43,6 +39,7 @@ class Result:
     cpu: float
     memory: float
     failover: float
+    """Seconds from `kill -9` of the leader until every chain has signed a vote that was requested after it."""
 
 
 async def measure(chains: int, per_second: float, seconds: float) -> Result:

@@ -62,23 +62,20 @@ Step = dict[BlockingNode, bytes]
 
 @dataclass(slots=True)
 class Measurement:
-    """One signer on one transport, its nodes, and the totals of its turns.
-
-    Attributes:
-        observations: Every exchange of every node.
-        waits: For each signature, the seconds from the first node's request until the last node has its reply.
-        memory: The size of the signer's largest process, in MB.
-    """
+    """One signer on one transport, its nodes, and the totals of its turns."""
 
     contender: Contender
     transport: str
     nodes: list[BlockingNode]
     pub_key: bytes
     observations: list[Observation] = field(default_factory=list[Observation])
+    """Every exchange of every node."""
     waits: list[float] = field(default_factory=list[float])
+    """For each signature, the seconds from the first node's request until the last node has its reply."""
     seconds: float = 0.0
     cpu_seconds: float = 0.0
     memory: float = 0.0
+    """The size of the signer's largest process, in MB."""
 
     @property
     def latency(self) -> Distribution:

@@ -65,38 +65,35 @@ class Outage:
 
 @dataclass(slots=True)
 class Story:
-    """The demo's state so far. All times are from CLOCK_MONOTONIC.
-
-    Attributes:
-        length: How many seconds the chain runs, starting at `signing_since`.
-        answered: The time of each signature or block.
-        latencies: The latency of each signature, in milliseconds.
-        verified: The number of signatures that were verified independently.
-        violations: The violations that the oracle found.
-        broken: Any other failures.
-    """
+    """The demo's state so far. All times are from CLOCK_MONOTONIC."""
 
     title: str
     chain_id: str
     validator: str
     length: float
+    """How many seconds the chain runs, starting at `signing_since`."""
     began: float = field(default_factory=time.monotonic)
     signing_since: float | None = None
     events: list[Event] = field(default_factory=list[Event])
     replicas: tuple[ReplicaLine, ...] = ()
     outages: list[Outage] = field(default_factory=list[Outage])
     answered: list[float] = field(default_factory=list[float])
+    """The time of each signature or block."""
     latencies: list[float] = field(default_factory=list[float])
+    """The latency of each signature, in milliseconds."""
     first_height: int = 0
     height: int = 0
     unit: str = "signature"
     cost_unit: str = "longest wait for a signature"
     measured_by: str = "measured at the node"
     verified: int = 0
+    """The number of signatures that were verified independently."""
     refusals: int = 0
     double_signs: int = 0
     violations: list[str] = field(default_factory=list[str])
+    """The violations that the oracle found."""
     broken: list[str] = field(default_factory=list[str])
+    """Any other failures."""
 
     def tell(self, text: str, tone: Tone = Tone.PLAIN) -> None:
         """Record an event at the current time."""

@@ -77,18 +77,15 @@ class HomeChain(Struct, frozen=True):
 
 
 class HomeSet(Struct, frozen=True):
-    """A description of the homes to create.
-
-    Attributes:
-        flags: Settings shared by all replicas, including those of the chain if there is only one.
-        state: The contents of a state file to place in each home.
-    """
+    """A description of the homes to create."""
 
     out: Path
     replicas: tuple[Peer, ...]
     flags: Flags
+    """Settings shared by all replicas, including those of the chain if there is only one."""
     chains: tuple[HomeChain, ...]
     state: bytes | None = None
+    """The contents of a state file to place in each home."""
     threshold: int = 0
     """The signing threshold with key shares, or 0 if every replica holds the whole key."""
     shares: Mapping[str, Epoch] = frozendict()

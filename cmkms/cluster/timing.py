@@ -35,19 +35,16 @@ _STAGGER: Final = 3 / 40
 
 
 class Timing(Struct, frozen=True):
-    """Election timings in seconds.
-
-    Attributes:
-        stagger: Separates the campaigns of members that detect a dead leader together.
-        stretch: The lease that this replica's own delays call for.
-    """
+    """Election timings in seconds."""
 
     lease: float
     election_min: float
     election_max: float
     tick: float
     stagger: float
+    """Separates the campaigns of members that detect a dead leader together."""
     stretch: float
+    """The lease that this replica's own delays call for."""
 
     def __post_init__(self) -> None:
         if not 0 < self.tick < self.lease < self.election_min < self.election_max:

@@ -20,34 +20,28 @@ class Reception(StrEnum):
 
 
 class NodeAccess(Struct, frozen=True):
-    """A replica's access to one node.
-
-    Attributes:
-        detail: Why the node is unreachable, for display.
-        relay_id: The ID of the relay at the address, even if it is offline now. Empty if none is known.
-        relay_list: The digest of the relay's list. Empty unless it serves this replica and follows the membership.
-        relay_quorum: How many replicas make a majority of that list.
-        shows_blocks: Whether the relay is passing the chain's blocks on to this replica.
-    """
+    """A replica's access to one node."""
 
     address: str
     reception: Reception
     detail: str = ""
+    """Why the node is unreachable, for display."""
     relay_id: str = ""
+    """The ID of the relay at the address, even if it is offline now. Empty if none is known."""
     relay_list: bytes = b""
+    """The digest of the relay's list. Empty unless it serves this replica and follows the membership."""
     relay_quorum: int = 0
+    """How many replicas make a majority of that list."""
     shows_blocks: bool = False
+    """Whether the relay is passing the chain's blocks on to this replica."""
 
 
 class ChainAccess(Struct, frozen=True):
-    """A replica's access to a chain's nodes and blocks.
-
-    Attributes:
-        has_own_proof: Whether its guard needs no relay for proof, because `rpc` responds or proof is turned off.
-        rpc_problem: Why `rpc` shows no blocks, for display. Empty if it does, or has no endpoints.
-    """
+    """A replica's access to a chain's nodes and blocks."""
 
     chain_id: ChainId
     nodes: tuple[NodeAccess, ...] = ()
     has_own_proof: bool = False
+    """Whether its guard needs no relay for proof, because `rpc` responds or proof is turned off."""
     rpc_problem: str = ""
+    """Why `rpc` shows no blocks, for display. Empty if it does, or has no endpoints."""

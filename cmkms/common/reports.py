@@ -62,30 +62,27 @@ class Maintenance(Struct, frozen=True, order=True):
 
 
 class SignEvent(Struct, frozen=True):
-    """A sign request and its outcome.
-
-    Attributes:
-        chain_id: The chain named in the request, which may not be a configured one.
-        step: 1 for a proposal, 2 for a prevote or 3 for a precommit.
-        block_hash: The 32-byte block hash, or empty for nil.
-        who: The node's address.
-        reason: A short, fixed label for a refusal (conflict, regression, sealed, held and so on) or for a signed
-            extension, or empty.
-        detail: A human-readable explanation for the log.
-        seconds: The time from the last byte of the request to the first byte of the response.
-    """
+    """A sign request and its outcome."""
 
     chain_id: ChainId
+    """The chain named in the request, which may not be a configured one."""
     kind: SignKind
     height: int
     round: int
     step: int
+    """1 for a proposal, 2 for a prevote or 3 for a precommit."""
     block_hash: bytes
+    """The 32-byte block hash, or empty for nil."""
     who: str
+    """The node's address."""
     result: SignResult
     reason: str = ""
+    """A short, fixed label for a refusal (conflict, regression, sealed, held and so on) or for a signed extension, or
+    empty."""
     detail: str = ""
+    """A human-readable explanation for the log."""
     seconds: float = 0.0
+    """The time from the last byte of the request to the first byte of the response."""
 
     @property
     def hrs(self) -> tuple[int, int, int]:
@@ -168,19 +165,16 @@ class Reach(Struct, frozen=True):
 
 
 class Delays(Struct, frozen=True):
-    """What has delayed a replica's votes since its last report.
-
-    Attributes:
-        ages: How many seconds ago each request in the accompanying report was answered.
-        stalls: The votes on hold. A replica sends these and `slow_write` empty, because `Timings` has both.
-        slow_write: The duration of the slowest guard write in seconds, or 0 if none was slow.
-        has_disk_failed: Whether a guard write has failed since the replica started.
-    """
+    """What has delayed a replica's votes since its last report."""
 
     ages: tuple[float, ...] = ()
+    """How many seconds ago each request in the accompanying report was answered."""
     stalls: tuple[SpanReport, ...] = ()
+    """The votes on hold. A replica sends these and `slow_write` empty, because `Timings` has both."""
     slow_write: float = 0.0
+    """The duration of the slowest guard write in seconds, or 0 if none was slow."""
     has_disk_failed: bool = False
+    """Whether a guard write has failed since the replica started."""
 
 
 class ProofReason(StrEnum):
@@ -195,19 +189,16 @@ class ProofReason(StrEnum):
 
 
 class UnverifiedGuard(Struct, frozen=True):
-    """A guard that may have lost votes, as its own replica sees it.
-
-    Attributes:
-        voted_at: The Unix time in its last vote, or 0 if that is unknown.
-        needs_proof_at: The height of the next vote, or 0 if the guard would accept that without further proof.
-        is_confirmed: Whether it holds an operator's confirmation, which the node's next restart would void.
-    """
+    """A guard that may have lost votes, as its own replica sees it."""
 
     key_id: KeyId
     reason: ProofReason
     voted_at: int
+    """The Unix time in its last vote, or 0 if that is unknown."""
     needs_proof_at: int
+    """The height of the next vote, or 0 if the guard would accept that without further proof."""
     is_confirmed: bool
+    """Whether it holds an operator's confirmation, which the node's next restart would void."""
 
 
 class KeyState(StrEnum):

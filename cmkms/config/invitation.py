@@ -39,17 +39,14 @@ class InvitedKey(Struct, frozen=True):
 
 
 class Invitation(Struct, frozen=True):
-    """A cluster, as one member describes it.
-
-    Attributes:
-        lines: The members' entries with their fingerprints, starting with the member that printed the invitation.
-        keys: The key in use, by chain ID.
-        has_shares: Whether any key is in shares, including one that a rotation has yet to put to use.
-    """
+    """A cluster, as one member describes it."""
 
     lines: tuple[str, ...]
+    """The members' entries with their fingerprints, starting with the member that printed the invitation."""
     keys: dict[str, InvitedKey]
+    """The key in use, by chain ID."""
     has_shares: bool
+    """Whether any key is in shares, including one that a rotation has yet to put to use."""
 
     @property
     def members(self) -> tuple[Peer, ...]:

@@ -21,17 +21,14 @@ _PUB_KEY: Final = re.compile(r"#((?:0[23])?[0-9A-Fa-f]{64})$")
 
 
 class KeyReference(Struct, frozen=True):
-    """The location of a consensus key.
-
-    Attributes:
-        store: `file`, or one of the key stores in `settings.py`.
-        name: The key's name in that store, or the absolute path of its file.
-        pub_key: The expected public key in hex, or an empty string.
-    """
+    """The location of a consensus key."""
 
     store: str
+    """`file`, or one of the key stores in `settings.py`."""
     name: str
+    """The key's name in that store, or the absolute path of its file."""
     pub_key: str = ""
+    """The expected public key in hex, or an empty string."""
 
     @property
     def path(self) -> Path | None:

@@ -211,19 +211,16 @@ class ChainConfig(Struct, frozen=True):
 
 @dataclass(frozen=True)
 class NodeConfig:
-    """The configuration of one replica.
-
-    Attributes:
-        raft_addr: The address on which it listens for peers.
-        peers: This host's peer list, including the replica itself (see `saved_peers.py`).
-    """
+    """The configuration of one replica."""
 
     home: Home
     id: str
     raft_addr: HostPort
+    """The address on which it listens for peers."""
     http_addr: HostPort
     default_ttl_seconds: float
     peers: tuple[Peer, ...]
+    """This host's peer list, including the replica itself (see `saved_peers.py`)."""
     chains: tuple[ChainConfig, ...]
     log_level: LogLevel
     log_format: LogFormat

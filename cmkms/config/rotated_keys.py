@@ -28,29 +28,26 @@ _MAX_FILE_BYTES: Final = 1024 * 1024
 
 
 class RotatedKey(Struct, frozen=True, omit_defaults=True):
-    """One entry in `keys.json`.
-
-    Attributes:
-        key: The key reference, in config.toml syntax. Empty for the key that config.toml names.
-        made_for: A digest of the membership for which the key was created. Cleared once it replaces its predecessor.
-        is_discarded: Whether the key must never be offered for a rotation transaction again.
-        is_foreign: Whether someone else signs with the key on this chain, so that it must not replace ours.
-        pub_key: The public key in hex. Set only once the key is no longer served.
-        last_height: The last height that a retired key signed.
-        evidence_height: The height until which a double-sign by a retired key can be slashed, or 0 if unknown.
-        evidence_until: The same limit as a Unix timestamp.
-        is_deleted: Whether the key has been deleted from this host.
-    """
+    """One entry in `keys.json`."""
 
     key: str = ""
+    """The key reference, in config.toml syntax. Empty for the key that config.toml names."""
     made_for: str = ""
+    """A digest of the membership for which the key was created. Cleared once it replaces its predecessor."""
     is_discarded: bool = False
+    """Whether the key must never be offered for a rotation transaction again."""
     is_foreign: bool = False
+    """Whether someone else signs with the key on this chain, so that it must not replace ours."""
     pub_key: str = ""
+    """The public key in hex. Set only once the key is no longer served."""
     last_height: int = 0
+    """The last height that a retired key signed."""
     evidence_height: int = 0
+    """The height until which a double-sign by a retired key can be slashed, or 0 if unknown."""
     evidence_until: float = 0.0
+    """The same limit as a Unix timestamp."""
     is_deleted: bool = False
+    """Whether the key has been deleted from this host."""
 
     @property
     def is_retired(self) -> bool:

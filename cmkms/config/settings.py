@@ -32,25 +32,22 @@ class Kind(Enum):
 
 
 class Setting(Struct, frozen=True):
-    """The definition of one setting.
-
-    Attributes:
-        meaning: The description for the sample file and the reference.
-        example: A value for the sample file and for advice. A key or a fingerprint must be a placeholder.
-        default: The default as text, or None if there is none.
-        hint: The `--help` text. A setting without a hint has no flag and no variables other than those in `environ`.
-        secret: Whether to show only the value's source, never the value itself.
-    """
+    """The definition of one setting."""
 
     key: str
     meaning: str
+    """The description for the sample file and the reference."""
     example: str
+    """A value for the sample file and for advice. A key or a fingerprint must be a placeholder."""
     default: str | None = None
+    """The default as text, or None if there is none."""
     kind: Kind = Kind.TEXT
     metavar: str = ""
     hint: str = ""
+    """The `--help` text. A setting without a hint has no flag and no variables other than those in `environ`."""
     environ: tuple[str, ...] = ()
     secret: bool = False
+    """Whether to show only the value's source, never the value itself."""
 
     @property
     def flag(self) -> str:

@@ -92,15 +92,12 @@ def updates_guard[**P, R](*refusals: type[Exception]) -> Callable[[Callable[P, R
 
 
 class Defect(Struct, frozen=True):
-    """The result of a failed check, for callers that decide for themselves whether to raise.
-
-    Attributes:
-        kind: The check that failed. Its value is the message template.
-        values: The template's positional arguments.
-    """
+    """The result of a failed check, for callers that decide for themselves whether to raise."""
 
     kind: Enum
+    """The check that failed. Its value is the message template."""
     values: tuple[object, ...] = ()
+    """The template's positional arguments."""
 
     def __str__(self) -> str:
         return str(self.kind.value).format(*self.values)

@@ -33,21 +33,18 @@ class StillLoadingError(UnavailableError):
 
 
 class Load(NamedTuple):
-    """The result of loading one key.
-
-    Attributes:
-        key: The key, or the reason why it could not be loaded.
-        shares: Its newly opened share store, which exists even before the key has been generated.
-        share_store_failed: Whether it was the share store that failed to open.
-        began_at_startup: Whether the replica would have waited for this load if it had had no other key.
-        never_signed: Whether the operator started the replica with `--never-signed` for this load.
-    """
+    """The result of loading one key."""
 
     key: LoadedKey | CmkmsError
+    """The key, or the reason why it could not be loaded."""
     shares: ShareStore | None
+    """Its newly opened share store, which exists even before the key has been generated."""
     share_store_failed: bool
+    """Whether it was the share store that failed to open."""
     began_at_startup: bool
+    """Whether the replica would have waited for this load if it had had no other key."""
     never_signed: bool
+    """Whether the operator started the replica with `--never-signed` for this load."""
 
     @property
     def is_usable(self) -> bool:

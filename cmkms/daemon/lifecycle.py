@@ -13,23 +13,20 @@ from cmkms.monitoring.logs import Log
 
 
 class Lifecycle:
-    """Signals the end of a run, and carries the state that the next run needs.
-
-    Attributes:
-        ended: Set when the run must stop.
-        started: Set when startup no longer needs to wait.
-        exit_code: 0 after a signal, 1 after a bug.
-        is_restarting: Whether everything must be reopened, for example after a key was split.
-        lost_guards: The keys for which an operator requested a new guard, each with the roster it should join.
-    """
+    """Signals the end of a run, and carries the state that the next run needs."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
         self.ended: Final = asyncio.Event()
+        """Set when the run must stop."""
         self.started: Final = asyncio.Event()
+        """Set when startup no longer needs to wait."""
         self.exit_code = 0
+        """0 after a signal, 1 after a bug."""
         self.is_restarting = False
+        """Whether everything must be reopened, for example after a key was split."""
         self.lost_guards: Final[dict[KeyId, Roster | None]] = {}
+        """The keys for which an operator requested a new guard, each with the roster it should join."""
 
     def stop(self) -> None:
         self.is_restarting = False

@@ -16,26 +16,23 @@ def with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
 
 
 class LiveConfig:
-    """The effective configuration and its reload hooks.
-
-    Attributes:
-        at_start: The configuration at the start of this run, with the peer list that the replica is using.
-        current: `at_start`, updated with the chains being served and the last peer list that was saved.
-        read: Reads the configuration from disk. It blocks and may raise `CmkmsError`.
-        reload_wanted: Set to request an immediate reload.
-        removed_chains: The chains that an operator has removed since the last reload.
-        generated_keys: The keys that the cluster generated during this run, which have never signed.
-        has_new_peers: Whether the next reload must switch to the peer list in `current`.
-    """
+    """The effective configuration and its reload hooks."""
 
     def __init__(self, config: NodeConfig, read: Callable[[], NodeConfig]) -> None:
         self.at_start = config
+        """The configuration at the start of this run, with the peer list that the replica is using."""
         self.current = config
+        """`at_start`, updated with the chains being served and the last peer list that was saved."""
         self.read: Final = read
+        """Reads the configuration from disk. It blocks and may raise `CmkmsError`."""
         self.reload_wanted: Final = asyncio.Event()
+        """Set to request an immediate reload."""
         self.removed_chains: Final[set[str]] = set()
+        """The chains that an operator has removed since the last reload."""
         self.generated_keys: Final[set[KeyId]] = set()
+        """The keys that the cluster generated during this run, which have never signed."""
         self.has_new_peers = False
+        """Whether the next reload must switch to the peer list in `current`."""
 
     def chains_at(self, address: ValidatorAddress) -> tuple[ChainId, ...]:
         return self.current.chains_at(address)

@@ -20,17 +20,14 @@ _FORMER_USED: Final = "cannot apply this chain's new settings; still signing wit
 
 
 class LoadErrors:
-    """The errors from the last startup or reload.
-
-    Attributes:
-        of_unserved_keys: Errors for keys that are not being served.
-        of_new_settings: Errors for keys that are still being served with their previous settings.
-    """
+    """The errors from the last startup or reload."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
         self.of_unserved_keys: Mapping[KeyId, CmkmsError] = {}
+        """Errors for keys that are not being served."""
         self.of_new_settings: Mapping[KeyId, CmkmsError] = {}
+        """Errors for keys that are still being served with their previous settings."""
         self._retry_at: dict[KeyId, float] = {}
 
     def update(self, errors: Mapping[KeyId, CmkmsError], served: Container[KeyId]) -> None:

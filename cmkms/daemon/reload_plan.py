@@ -18,23 +18,20 @@ from cmkms.daemon.live_config import with_chains
 
 
 class Running(Struct, frozen=True):
-    """A replica's state before a reload.
-
-    Attributes:
-        config: The configuration, including chains that failed to open.
-        served: The settings of each key being served.
-        removed: The chains and keys that an operator has removed.
-        ended: The keys that have been retired or deleted.
-        failing: The served keys that currently cannot sign.
-        stale: The served keys that were loaded with earlier key store settings.
-    """
+    """A replica's state before a reload."""
 
     config: NodeConfig
+    """The configuration, including chains that failed to open."""
     served: Mapping[KeyId, ChainConfig]
+    """The settings of each key being served."""
     removed: AbstractSet[str] = frozenset()
+    """The chains and keys that an operator has removed."""
     ended: AbstractSet[KeyId] = frozenset()
+    """The keys that have been retired or deleted."""
     failing: AbstractSet[KeyId] = frozenset()
+    """The served keys that currently cannot sign."""
     stale: AbstractSet[KeyId] = frozenset()
+    """The served keys that were loaded with earlier key store settings."""
 
     def may_drop(self, key_id: KeyId) -> bool:
         """Return True if a served key has ended, or an operator has removed it or its chain."""
@@ -44,23 +41,20 @@ class Running(Struct, frozen=True):
 
 
 class ReloadPlan(Struct, frozen=True):
-    """The difference between a running replica and its new configuration.
-
-    Attributes:
-        old: The state before the reload.
-        config: The configuration with the chains to serve. Errors in the other chains are listed in `faulty`.
-        load: The keys to open, or to give new settings.
-        drop: The keys to close.
-        unlisted: The keys that stay open although they are no longer in the file.
-        needs_restart: Whether a setting that is read only at startup has changed.
-    """
+    """The difference between a running replica and its new configuration."""
 
     old: Running
+    """The state before the reload."""
     config: NodeConfig
+    """The configuration with the chains to serve. Errors in the other chains are listed in `faulty`."""
     load: tuple[ChainConfig, ...]
+    """The keys to open, or to give new settings."""
     drop: frozenset[KeyId]
+    """The keys to close."""
     unlisted: tuple[KeyId, ...]
+    """The keys that stay open although they are no longer in the file."""
     needs_restart: bool
+    """Whether a setting that is read only at startup has changed."""
 
     def in_effect(self, working: Iterable[ChainConfig]) -> NodeConfig:
         """Return the configuration that is in effect once the keys in `working` have taken their new settings."""

@@ -11,19 +11,16 @@ from cmkms.problems.inclusion import ChainUnseen
 
 
 class Case(Findings, frozen=True, kw_only=True):
-    """A chain's findings, together with what concerns the whole replica.
-
-    Attributes:
-        replica: The replica's status, without its chains.
-        host_problems: The problems on this host, which the peers cannot see.
-        guard_tasks: What an operator must do for guards that are active, such as dealing with a refused state file.
-        has_node: Whether any replica is serving one of the chain's nodes.
-    """
+    """A chain's findings, together with what concerns the whole replica."""
 
     replica: NodeStatus
+    """The replica's status, without its chains."""
     host_problems: Sequence[Problem]
+    """The problems on this host, which the peers cannot see."""
     guard_tasks: Sequence[str]
+    """What an operator must do for guards that are active, such as dealing with a refused state file."""
     has_node: bool
+    """Whether any replica is serving one of the chain's nodes."""
 
     def on_host(self, codes: Container[str]) -> Problem | None:
         """Return this host's first problem that has one of these codes."""

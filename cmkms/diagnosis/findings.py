@@ -8,26 +8,23 @@ from cmkms.problems import Problem
 
 
 class Findings(Struct, frozen=True):
-    """One chain's facts and typed problems, none of which is ranked yet.
-
-    Attributes:
-        chain: The chain's status, without the fields that describe problems.
-        members: The members, each with whatever keeps it from taking part.
-        danger: A sign of another signer.
-        obstacle: Why the cluster would not sign the next vote.
-        task: What an operator must do before the next vote, although the replicas are ready.
-        notice: A problem outside cmkms, such as jail or nil votes.
-        warnings: The problems that need attention even while votes are being signed.
-        sentries: The problems of the endpoints in `rpc`.
-        key_notice: Any problem with this replica's copy of the key.
-    """
+    """One chain's facts and typed problems, none of which is ranked yet."""
 
     chain: ChainStatus
+    """The chain's status, without the fields that describe problems."""
     members: tuple[Participant, ...] = ()
+    """The members, each with whatever keeps it from taking part."""
     danger: Problem | None = None
+    """A sign of another signer."""
     obstacle: Problem | None = None
+    """Why the cluster would not sign the next vote."""
     task: Problem | None = None
+    """What an operator must do before the next vote, although the replicas are ready."""
     notice: Problem | None = None
+    """A problem outside cmkms, such as jail or nil votes."""
     warnings: tuple[Problem, ...] = ()
+    """The problems that need attention even while votes are being signed."""
     sentries: tuple[Problem, ...] = ()
+    """The problems of the endpoints in `rpc`."""
     key_notice: Problem | None = None
+    """Any problem with this replica's copy of the key."""

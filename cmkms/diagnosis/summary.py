@@ -19,15 +19,12 @@ _OVERRIDING: Final = frozenset({Outcome.DANGER, Outcome.MISSING_BLOCKS, Outcome.
 
 
 class Summary(Verdict, frozen=True):
-    """A verdict for all chains.
-
-    Attributes:
-        count: With several chains, a phrase such as "for 23 of 24 chains".
-        advice_for: The chains to which the advice applies, unless it applies to all.
-    """
+    """A verdict for all chains."""
 
     count: str = ""
+    """With several chains, a phrase such as "for 23 of 24 chains"."""
     advice_for: str = ""
+    """The chains to which the advice applies, unless it applies to all."""
 
     def headline(self, opening: str) -> str:
         """Return the headline, given the outcome's words in the case that a display prefers."""

@@ -32,13 +32,7 @@ _MAX_NOTE_BYTES: Final = 64 * 1024
 
 
 class GuardFiles(Struct, frozen=True):
-    """The identity and file paths of the guard for one chain and key on one replica.
-
-    Attributes:
-        members: The IDs in the peer list, in their configured order.
-        needs_state: Whether the configuration names the previous signer's state file, which must then exist.
-        typed: The hashes of the identity keys in the peer list, excluding this replica's.
-    """
+    """The identity and file paths of the guard for one chain and key on one replica."""
 
     home: Home
     key_id: KeyId
@@ -48,8 +42,11 @@ class GuardFiles(Struct, frozen=True):
     pub_key: bytes
     state_file: Path
     members: tuple[str, ...]
+    """The IDs in the peer list, in their configured order."""
     needs_state: bool = False
+    """Whether the configuration names the previous signer's state file, which must then exist."""
     typed: frozenset[bytes] = frozenset()
+    """The hashes of the identity keys in the peer list, excluding this replica's."""
 
     @property
     def chain_id(self) -> ChainId:

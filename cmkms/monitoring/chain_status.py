@@ -49,31 +49,23 @@ class DisabledStatus(Struct, frozen=True):
 
 
 class VerificationStatus(Struct, frozen=True):
-    """How far a guard trusts its watermark, and how it decided the last vote that needed evidence.
-
-    Attributes:
-        trust: One of "verified", "intact", "inherited", "maybe-restored" or "unproven".
-        outcome: One of "verify", "accept", "wait" or "skip". It is None if there was no such vote, as are the rest.
-        rule: The name of the row of the decision table that applied.
-    """
+    """How far a guard trusts its watermark, and how it decided the last vote that needed evidence."""
 
     trust: str
+    """One of "verified", "intact", "inherited", "maybe-restored" or "unproven"."""
     height: int | None = None
     outcome: str | None = None
+    """One of "verify", "accept", "wait" or "skip". It is None if there was no such vote, as are the rest."""
     rule: str | None = None
+    """The name of the row of the decision table that applied."""
     reason: str | None = None
 
 
 class OwnGuardStatus(Struct, frozen=True):
-    """A local guard and its watermark.
-
-    Attributes:
-        state: One of "armed", "bound", "moved", "unborn", "fused" or "refused". See `describe_guard`.
-        members: The IDs of its roster's members, in order. Empty before activation.
-        reason: The operator action required for the guard to follow a membership change or accept a state file.
-    """
+    """A local guard and its watermark."""
 
     state: str
+    """One of "armed", "bound", "moved", "unborn", "fused" or "refused". See `describe_guard`."""
     path: str
     generation: int = 0
     file_id: str = field(name="nonce", default="")
@@ -84,32 +76,31 @@ class OwnGuardStatus(Struct, frozen=True):
     sealed: bool = False
     fuse: DisabledStatus | None = None
     members: tuple[str, ...] = ()
+    """The IDs of its roster's members, in order. Empty before activation."""
     reason: str = ""
+    """The operator action required for the guard to follow a membership change or accept a state file."""
     verification: VerificationStatus | None = None
 
 
 class ConnectionStatus(Struct, frozen=True):
-    """The connection to one node.
-
-    Attributes:
-        state: One of "dialling", "waiting" (in the node's backlog), "handshaking", "connected" or "refused" (the node
-            is on another chain).
-        relay: The replica that the node's relay prefers. Empty if there is no relay.
-        relay_quorum: The number of replicas that must agree before the relay accepts a new key, or 0 if unknown.
-        reason: While dialing, why the last attempt ended, as in `cmkms_privval_reconnects_total`.
-        diagnosis: While dialing, `detail` without the hints on what to check.
-    """
+    """The connection to one node."""
 
     address: str
     state: str
+    """One of "dialling", "waiting" (in the node's backlog), "handshaking", "connected" or "refused" (the node is on
+    another chain)."""
     since: str
     detail: str = ""
     remote_id: str = ""
     requests: int = 0
     relay: str = ""
+    """The replica that the node's relay prefers. Empty if there is no relay."""
     relay_quorum: int = 0
+    """The number of replicas that must agree before the relay accepts a new key, or 0 if unknown."""
     reason: str = ""
+    """While dialing, why the last attempt ended, as in `cmkms_privval_reconnects_total`."""
     diagnosis: str = ""
+    """While dialing, `detail` without the hints on what to check."""
 
 
 class ReplicaHealth(Struct, frozen=True):
@@ -144,19 +135,16 @@ class PubKey(Struct, frozen=True):
 
 
 class RosterStatus(Struct, frozen=True):
-    """The current membership.
-
-    Attributes:
-        together: The quorum size.
-        since: When the last operator approved this membership. Empty for the initial membership.
-        approved_by: The replicas on which it was approved.
-    """
+    """The current membership."""
 
     number: int
     members: tuple[str, ...]
     together: int
+    """The quorum size."""
     since: str = ""
+    """When the last operator approved this membership. Empty for the initial membership."""
     approved_by: tuple[str, ...] = ()
+    """The replicas on which it was approved."""
 
 
 class KeyStatus(Struct, frozen=True):
@@ -174,17 +162,14 @@ class RpcStatus(Struct, frozen=True):
 
 
 class RpcFailure(Struct, frozen=True):
-    """A problem with an endpoint in `rpc`.
-
-    Attributes:
-        endpoint: Its name, or empty if that is part of the text.
-        diagnosis: What is wrong.
-        text: The same, followed by what to check.
-    """
+    """A problem with an endpoint in `rpc`."""
 
     endpoint: str
+    """Its name, or empty if that is part of the text."""
     diagnosis: str
+    """What is wrong."""
     text: str
+    """The same, followed by what to check."""
 
     @classmethod
     def of(cls, problem: Problem) -> RpcFailure:
@@ -198,35 +183,23 @@ class RpcFailure(Struct, frozen=True):
 
 
 class Inclusion(Struct, frozen=True):
-    """What is known about the votes reaching the chain.
-
-    Attributes:
-        height: The latest final commit in which this replica has found the validator's precommit, or 0.
-        code: The problem code, if `text` describes a problem.
-        is_overdue: Whether no new height has been signed for several blocks, although a vote may be due.
-    """
+    """What is known about the votes reaching the chain."""
 
     state: Literal["included", "not-due", "standby", "unconfirmed", "unchecked"]
     text: str
     height: int = 0
+    """The latest final commit in which this replica has found the validator's precommit, or 0."""
     code: str = ""
+    """The problem code, if `text` describes a problem."""
     is_overdue: bool = False
+    """Whether no new height has been signed for several blocks, although a vote may be due."""
 
 
 _NOT_OPEN: Final = Inclusion("unchecked", "inclusion is not checked, because the chain could not be opened")
 
 
 class ValidatorNode(Struct, frozen=True):
-    """One node, as seen by all replicas.
-
-    Attributes:
-        complaint: Set if it last asked for another chain.
-        is_voting: Whether it is connected, has obtained a signature at the chain's latest height, and does not keep
-            asking for weaker votes than another node.
-        id: Its relay's ID or its own pinned ID, or empty if no replica has found one.
-        fault: If it could not take over from another node, the stable name of the reason, such as `unsteady`.
-        fault_text: That reason in words.
-    """
+    """One node, as seen by all replicas."""
 
     address: str
     served_by: tuple[str, ...] = ()
@@ -234,10 +207,16 @@ class ValidatorNode(Struct, frozen=True):
     last_height: int | None = None
     is_relay: bool = False
     complaint: str = ""
+    """Set if it last asked for another chain."""
     is_voting: bool = False
+    """Whether it is connected, has obtained a signature at the chain's latest height, and does not keep asking for
+    weaker votes than another node."""
     id: str = ""
+    """Its relay's ID or its own pinned ID, or empty if no replica has found one."""
     fault: str = ""
+    """If it could not take over from another node, the stable name of the reason, such as `unsteady`."""
     fault_text: str = ""
+    """That reason in words."""
 
     @property
     def activity(self) -> str:
@@ -247,48 +226,31 @@ class ValidatorNode(Struct, frozen=True):
 
 
 class GuardEvidence(Struct, frozen=True):
-    """What is known about one member's guard. A time is empty if it is unknown.
-
-    Attributes:
-        last_vote: Its watermark, in words.
-        reason: Why it may have lost votes, or None if it has lost none or its release does not tell.
-        needs_proof: Whether it would hold or refuse the next vote.
-    """
+    """What is known about one member's guard. A time is empty if it is unknown."""
 
     replica: str
     booted_at: str
     last_vote: str
+    """Its watermark, in words."""
     voted_at: str = ""
     reason: ProofReason | None = None
+    """Why it may have lost votes, or None if it has lost none or its release does not tell."""
     needs_proof: bool = False
+    """Whether it would hold or refuse the next vote."""
 
 
 class ProofEvidence(Struct, frozen=True):
-    """What an operator should know before confirming that a height is unsigned.
-
-    Attributes:
-        endpoints: What each endpoint in `rpc` shows, by name.
-        unknown_vote: A vote by this key that an endpoint shows and no guard has recorded, in words, or empty.
-    """
+    """What an operator should know before confirming that a height is unsigned."""
 
     guards: tuple[GuardEvidence, ...]
     endpoints: Mapping[str, str]
+    """What each endpoint in `rpc` shows, by name."""
     unknown_vote: str = ""
+    """A vote by this key that an endpoint shows and no guard has recorded, in words, or empty."""
 
 
 class ChainStatus(Struct, frozen=True):
-    """One chain's status: its verdict, key, guard, connections, last signature and refused requests.
-
-    Attributes:
-        can_sign: False if the key is in danger, or something is known to keep the votes from being signed.
-        since: When `can_sign` last changed.
-        spare: The fault tolerance, or how many more replicas can fail in any combination before signing stops.
-        needed: The number of `participants` that must take part in a signature.
-        refusals: The number of refused requests, by reason.
-        heights_missed: How many of the last `heights_counted` heights have no precommit from this validator.
-        nil_heights: The number of consecutive recent heights at which the node voted nil.
-        key_notice: Any problem with this replica's copy of the key.
-    """
+    """One chain's status: its verdict, key, guard, connections, last signature and refused requests."""
 
     chain_id: ChainId
     address: str
@@ -296,11 +258,15 @@ class ChainStatus(Struct, frozen=True):
     guard: OwnGuardStatus
     verdict: Verdict
     can_sign: bool = False
+    """False if the key is in danger, or something is known to keep the votes from being signed."""
     since: str = ""
+    """When `can_sign` last changed."""
     steady_since: str = ""
     """Since when the headline has been "can sign". Empty if it is not."""
     spare: int = 0
+    """The fault tolerance, or how many more replicas can fail in any combination before signing stops."""
     needed: int = 0
+    """The number of `participants` that must take part in a signature."""
     participants: tuple[ReplicaHealth, ...] = field(name="parts", default=())
     in_shares: bool = False
     elsewhere: str = ""
@@ -320,11 +286,15 @@ class ChainStatus(Struct, frozen=True):
     signed_at: str = ""
     """The time of the last signature. Empty if there has been none since startup."""
     refusals: Mapping[str, int] = field(default_factory=dict)
+    """The number of refused requests, by reason."""
     heights_missed: int = 0
+    """How many of the last `heights_counted` heights have no precommit from this validator."""
     heights_counted: int = 0
     nil_heights: int = 0
+    """The number of consecutive recent heights at which the node voted nil."""
     on_chain: OnChain | None = None
     key_notice: str = ""
+    """Any problem with this replica's copy of the key."""
     roster: RosterStatus | None = None
     rotation: str = ""
     """A description of the key rotation that is in progress or just completed, if any."""

@@ -13,19 +13,14 @@ ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
 
 
 class RawBytesEvent(Struct, frozen=True):
-    """A request to sign raw bytes, and its result.
-
-    Attributes:
-        chain_id: The chain of the connection.
-        unique_id: One of the configured IDs, or empty if the requested ID is unknown.
-        size: The length of the payload in bytes.
-
-    The other fields are as in `SignEvent`.
-    """
+    """A request to sign raw bytes, and its result. Undocumented fields are as in `SignEvent`."""
 
     chain_id: ChainId
+    """The chain of the connection."""
     unique_id: str
+    """One of the configured IDs, or empty if the requested ID is unknown."""
     size: int
+    """The length of the payload in bytes."""
     who: str
     result: RawBytesResult
     detail: str = ""
@@ -33,20 +28,17 @@ class RawBytesEvent(Struct, frozen=True):
 
 
 class ConnectionEvent(Struct, frozen=True):
-    """A change in the state of a node connection.
-
-    Attributes:
-        address: The configured address.
-        state: One of "dialling", "waiting", "handshaking" or "connected".
-        reason: A fixed label for the problem ("refused", "closed", "wrong_id" and so on), or empty. If the state is
-            still "connected", the connection survived the problem.
-        detail: A human-readable description for the log.
-        remote_id: The node's ID, if known.
-    """
+    """A change in the state of a node connection."""
 
     chain_id: ChainId
     address: str
+    """The configured address."""
     state: str
+    """One of "dialling", "waiting", "handshaking" or "connected"."""
     reason: str = ""
+    """A fixed label for the problem ("refused", "closed", "wrong_id" and so on), or empty. If the state is still
+    "connected", the connection survived the problem."""
     detail: str = ""
+    """A human-readable description for the log."""
     remote_id: str = ""
+    """The node's ID, if known."""

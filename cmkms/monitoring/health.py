@@ -30,23 +30,20 @@ A node normally accepts a signer and sends a request within 4 s, or within 9 s o
 
 
 class Participant(Struct, frozen=True):
-    """One replica's ability to take part in signing.
-
-    Attributes:
-        replica: The replica ID.
-        guard: Why its guard is not responding.
-        key: Why it cannot sign with its key or key share.
-        node: Why it cannot serve a node.
-        just_disconnected: Whether it disconnected so recently that a node may still be waiting for its response.
-        is_offline: Whether it is disconnected.
-    """
+    """One replica's ability to take part in signing."""
 
     replica: str
+    """The replica ID."""
     guard: Problem | None = None
+    """Why its guard is not responding."""
     key: Problem | None = None
+    """Why it cannot sign with its key or key share."""
     node: Problem | None = None
+    """Why it cannot serve a node."""
     just_disconnected: bool = False
+    """Whether it disconnected so recently that a node may still be waiting for its response."""
     is_offline: bool = False
+    """Whether it is disconnected."""
 
     @property
     def trouble(self) -> Problem | None:
@@ -60,17 +57,14 @@ class Participant(Struct, frozen=True):
 
 
 class ClusterView(Struct, frozen=True):
-    """One replica's view of the replicas that sign with a key.
-
-    Attributes:
-        participants: The members.
-        needed: The number of members that must accept a vote.
-        shared: Whether those members also sign together with key shares. Otherwise the leader signs.
-    """
+    """One replica's view of the replicas that sign with a key."""
 
     participants: tuple[Participant, ...]
+    """The members."""
     needed: int
+    """The number of members that must accept a vote."""
     shared: bool = False
+    """Whether those members also sign together with key shares. Otherwise the leader signs."""
     precondition: Problem | None = None
     """A precondition for signing that has not been met, such as activation."""
     why_no_leader: Problem | None = None

@@ -14,16 +14,13 @@ _GAP_SECONDS: Final = 1.5
 
 
 class Pulse(NamedTuple):
-    """The state of one connection to a node.
-
-    Attributes:
-        silence: The seconds since anything arrived on it.
-        served_since: When the node began to use it, or None while it waits in the node's backlog.
-    """
+    """The state of one connection to a node."""
 
     silence: float
+    """The seconds since anything arrived on it."""
     address: str
     served_since: float | None
+    """When the node began to use it, or None while it waits in the node's backlog."""
     is_relay: bool = False
 
 

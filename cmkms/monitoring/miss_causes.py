@@ -41,20 +41,17 @@ class MissCause(StrEnum):
 
 
 class Cause(NamedTuple):
-    """A row of `CAUSES`.
-
-    Attributes:
-        stages: The stages whose delays have this cause.
-        refusals: The reasons for a refusal that have this cause.
-        is_general: Whether the chain's health has more specific advice while the cluster cannot sign.
-        may_be_shared: Whether a fast chain inflicts it on healthy validators too.
-    """
+    """A row of `CAUSES`."""
 
     description: str
     stages: tuple[Stage, ...] = ()
+    """The stages whose delays have this cause."""
     refusals: tuple[str, ...] = ()
+    """The reasons for a refusal that have this cause."""
     is_general: bool = False
+    """Whether the chain's health has more specific advice while the cluster cannot sign."""
     may_be_shared: bool = False
+    """Whether a fast chain inflicts it on healthy validators too."""
 
 
 _CONFLICTS: Final = ("conflict", "regression", "split", "held", OTHER_NODE)

@@ -42,20 +42,17 @@ _CLOCK_SAMPLES: Final = 20
 
 
 class MissRun(Struct, frozen=True):
-    """Consecutive missed blocks with the same cause.
-
-    Attributes:
-        first: The lowest height.
-        last: The highest height.
-        detail: The specifics for the last block, such as the sentry or the replicas concerned.
-        since: When the first block was missed, as an RFC 3339 timestamp.
-    """
+    """Consecutive missed blocks with the same cause."""
 
     first: int
+    """The lowest height."""
     last: int
+    """The highest height."""
     cause: MissCause
     detail: str
+    """The specifics for the last block, such as the sentry or the replicas concerned."""
     since: str
+    """When the first block was missed, as an RFC 3339 timestamp."""
 
     @property
     def count(self) -> int:
@@ -76,22 +73,19 @@ class MissRun(Struct, frozen=True):
 
 
 class Missing(Struct, frozen=True):
-    """The chain is advancing without this validator's votes.
-
-    Attributes:
-        blocks: The number of blocks missed.
-        of_last: The number of recent blocks among which they were missed, or None if they are consecutive.
-        is_lower_bound: Whether the streak may have begun before the first block that this replica has seen.
-        cause: The cause of the latest miss, with its `detail`.
-        since: When the first of them was missed, as an RFC 3339 timestamp.
-    """
+    """The chain is advancing without this validator's votes."""
 
     blocks: int
+    """The number of blocks missed."""
     of_last: int | None
+    """The number of recent blocks among which they were missed, or None if they are consecutive."""
     is_lower_bound: bool
+    """Whether the streak may have begun before the first block that this replica has seen."""
     cause: MissCause
+    """The cause of the latest miss, with its `detail`."""
     detail: str
     since: str
+    """When the first of them was missed, as an RFC 3339 timestamp."""
 
     def extent(self, report: OnChain | None) -> str:
         """Describe how many blocks were missed and, if the chain says so, how many more it tolerates."""
@@ -125,17 +119,14 @@ _STATES: Final = {
 
 
 class StripBlock(NamedTuple):
-    """One of the recent heights.
-
-    Attributes:
-        run: The run that a missed block belongs to, if its cause is known.
-        is_confirmed: Whether a final commit shows the state. Otherwise it is inferred from the requests.
-    """
+    """One of the recent heights."""
 
     height: int
     state: BlockState
     run: MissRun | None = None
+    """The run that a missed block belongs to, if its cause is known."""
     is_confirmed: bool = False
+    """Whether a final commit shows the state. Otherwise it is inferred from the requests."""
 
 
 class _Streak(NamedTuple):

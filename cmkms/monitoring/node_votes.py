@@ -37,19 +37,16 @@ class Weakness(Enum):
 
 
 class Absence(NamedTuple):
-    """How the other nodes have recently voted without one node.
-
-    Attributes:
-        seconds: For how long they have done so. The longest absence that has ended is left out, as maintenance.
-        weakness: How the node's requests have fallen short in the latest rounds, if they have.
-        dropouts: How often it has returned after making no request for longer than a hiccup.
-        restarts: How often it has restarted recently, as `node_restarts.py` counts it.
-    """
+    """How the other nodes have recently voted without one node."""
 
     seconds: float = 0.0
+    """For how long they have done so. The longest absence that has ended is left out, as maintenance."""
     weakness: Weakness | None = None
+    """How the node's requests have fallen short in the latest rounds, if they have."""
     dropouts: int = 0
+    """How often it has returned after making no request for longer than a hiccup."""
     restarts: int = 0
+    """How often it has restarted recently, as `node_restarts.py` counts it."""
 
 
 class _Round(Struct):

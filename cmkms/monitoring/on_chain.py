@@ -39,23 +39,20 @@ class Presence(IntEnum):
 
 
 class Block(NamedTuple):
-    """One block's final commit.
-
-    Attributes:
-        time: The median Unix time of the other validators' precommits, or None if unknown.
-        absent: A bit for each absent validator, out of `validators`.
-        lost_turn: Whether this validator was the proposer of an earlier round.
-        is_hearsay: Whether a peer read the commit in this replica's place.
-    """
+    """One block's final commit."""
 
     presence: Presence
     round: int
     time: float | None
+    """The median Unix time of the other validators' precommits, or None if unknown."""
     hash: str = ""
     absent: int = 0
+    """A bit for each absent validator, out of `validators`."""
     validators: int = 0
     lost_turn: bool = False
+    """Whether this validator was the proposer of an earlier round."""
     is_hearsay: bool = False
+    """Whether a peer read the commit in this replica's place."""
 
 
 class Tip(Struct, frozen=True):
@@ -84,43 +81,40 @@ def estimate_block_seconds(times: Mapping[int, float]) -> float:
 
 
 class OnChain(Struct, frozen=True):
-    """One node's report. If the node could not be queried, `trouble` gives the reason and all numbers are 0.
-
-    Attributes:
-        height: The node's latest block, whose RFC 3339 timestamp is `block_time`.
-        signed: The latest of the searched blocks that has a signature by this key, or 0.
-        missed: How many of the last `window` blocks the chain counts as missed.
-        window: The slashing window, or 0 if the chain has no record of this key.
-        may_miss: The limit on `missed`, above which the validator is jailed.
-        is_behind: Whether the node is missing the latest blocks.
-        is_outside: Whether the key is outside the validator set.
-        observed_at: When the node was queried, as an RFC 3339 timestamp.
-        is_jailed: Whether the validator is jailed or tombstoned.
-        jailed_until: The earliest time at which it can unjail, as an RFC 3339 timestamp, or empty.
-        is_tombstoned: Whether the chain has permanently removed the validator for double-signing.
-        incomplete: Why the validator set or slashing data is missing from an otherwise good report.
-        is_set_unknown: Whether the validator set could not be read, so that a false `is_outside` means nothing.
-        is_jail_unknown: Whether a query failed or the chain does not tell, so that a false `is_jailed` means nothing.
-        clock_ahead: A lower bound, in seconds, on how far this host's clock is ahead of the node's new blocks. It is 0
-            unless the difference would make the node look halted.
-    """
+    """One node's report. If the node could not be queried, `trouble` gives the reason and all numbers are 0."""
 
     height: int = 0
+    """The node's latest block, whose RFC 3339 timestamp is `block_time`."""
     signed: int = 0
+    """The latest of the searched blocks that has a signature by this key, or 0."""
     missed: int = 0
+    """How many of the last `window` blocks the chain counts as missed."""
     window: int = 0
+    """The slashing window, or 0 if the chain has no record of this key."""
     may_miss: int = 0
+    """The limit on `missed`, above which the validator is jailed."""
     trouble: str = ""
     is_behind: bool = False
+    """Whether the node is missing the latest blocks."""
     is_outside: bool = False
+    """Whether the key is outside the validator set."""
     observed_at: str = ""
+    """When the node was queried, as an RFC 3339 timestamp."""
     is_jailed: bool = False
+    """Whether the validator is jailed or tombstoned."""
     jailed_until: str = ""
+    """The earliest time at which it can unjail, as an RFC 3339 timestamp, or empty."""
     is_tombstoned: bool = False
+    """Whether the chain has permanently removed the validator for double-signing."""
     incomplete: str = ""
+    """Why the validator set or slashing data is missing from an otherwise good report."""
     is_set_unknown: bool = False
+    """Whether the validator set could not be read, so that a false `is_outside` means nothing."""
     is_jail_unknown: bool = False
+    """Whether a query failed or the chain does not tell, so that a false `is_jailed` means nothing."""
     clock_ahead: int = 0
+    """A lower bound, in seconds, on how far this host's clock is ahead of the node's new blocks. It is 0 unless the
+    difference would make the node look halted."""
     block_time: str = ""
 
     @property

@@ -44,29 +44,26 @@ class PeerGuardStatus(Struct, frozen=True):
 
 
 class PeerStatus(Struct, frozen=True):
-    """The status of a peer.
-
-    Attributes:
-        last_seen_seconds: The age of its last message, or None if there has been none.
-        detail: Why it is not connected, or how its configuration differs from ours.
-        nodes: The number of nodes that it serves.
-        page: The URL of its status page, if reachable.
-        reported_by: A peer that is connected to it, if this replica is not.
-        rejects_us: Whether it is running but rejects this replica.
-    """
+    """The status of a peer."""
 
     id: str
     address: str
     connected: bool
     since: str
     last_seen_seconds: float | None = None
+    """The age of its last message, or None if there has been none."""
     detail: str = ""
+    """Why it is not connected, or how its configuration differs from ours."""
     release: str = ""
     guards: tuple[PeerGuardStatus, ...] = ()
     nodes: int = 0
+    """The number of nodes that it serves."""
     page: str = ""
+    """The URL of its status page, if reachable."""
     reported_by: str = ""
+    """A peer that is connected to it, if this replica is not."""
     rejects_us: bool = field(name="turns_away", default=False)
+    """Whether it is running but rejects this replica."""
     round_trip_seconds: float | None = None
 
     @property

@@ -89,24 +89,21 @@ def _merge(new: Span, old: Span) -> Span:
 
 
 class CompletedRequest(Struct, frozen=True):
-    """A completed sign request.
-
-    Attributes:
-        when: The time at which it was answered.
-        at: The replica that received it from the node.
-        waited: Seconds that the node waited for a signature, including earlier unanswered attempts.
-        round_trip: The round-trip time between that replica and the node.
-        unix_time: `when` by the wall clock, for display only.
-        awaited_other_node: Whether its delay is explained by a deliberate wait for another of the validator's nodes.
-    """
+    """A completed sign request."""
 
     when: float
+    """The time at which it was answered."""
     at: str
+    """The replica that received it from the node."""
     event: SignEvent
     waited: float
+    """Seconds that the node waited for a signature, including earlier unanswered attempts."""
     round_trip: float = 0.0
+    """The round-trip time between that replica and the node."""
     unix_time: float = 0.0
+    """`when` by the wall clock, for display only."""
     awaited_other_node: bool = False
+    """Whether its delay is explained by a deliberate wait for another of the validator's nodes."""
 
     @property
     def asked_at(self) -> float:

@@ -47,33 +47,30 @@ _WORDS: Final = {
 
 
 class Verdict(Struct, frozen=True):
-    """The state of one chain.
-
-    Attributes:
-        code: The main problem's entry in `problems/manual.toml`, or empty if there is no problem.
-        reasons: The lines that describe the main problem.
-        advice: What to do about it.
-        command: The command that the advice names, if it comes with the problem.
-        others: Unrelated and less urgent problems.
-        extent: The rest of the headline, such as the fault tolerance or the number of missed blocks.
-        since: When this state began, as an RFC 3339 timestamp. Empty if unknown.
-        evidence: The block that justifies a green headline, or why there is none if that is not a problem.
-        is_danger: Whether another signer is, or may be, using the key. A tombstoned validator can still have one.
-        is_voting_unseen: Whether the node keeps getting votes signed at heights that no endpoint shows.
-    """
+    """The state of one chain."""
 
     outcome: Outcome
     code: str = ""
+    """The main problem's entry in `problems/manual.toml`, or empty if there is no problem."""
     reasons: tuple[str, ...] = ()
+    """The lines that describe the main problem."""
     advice: str = field(name="remedy", default="")
+    """What to do about it."""
     command: Remedy | None = None
+    """The command that the advice names, if it comes with the problem."""
     others: tuple[str, ...] = ()
+    """Unrelated and less urgent problems."""
     extent: str = ""
+    """The rest of the headline, such as the fault tolerance or the number of missed blocks."""
     since: str = ""
+    """When this state began, as an RFC 3339 timestamp. Empty if unknown."""
     tone: Tone = "bad"
     evidence: str = ""
+    """The block that justifies a green headline, or why there is none if that is not a problem."""
     is_danger: bool = False
+    """Whether another signer is, or may be, using the key. A tombstoned validator can still have one."""
     is_voting_unseen: bool = False
+    """Whether the node keeps getting votes signed at heights that no endpoint shows."""
 
     @property
     def passes_check(self) -> bool:

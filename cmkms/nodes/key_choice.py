@@ -29,18 +29,15 @@ def named_key(request: Request) -> bytes | None:
 
 
 class KeyStanding(NamedTuple):
-    """The replica's information about one key.
-
-    Attributes:
-        height: The height of its last vote, or 0.
-        is_replaced: Whether the chain or the other members show that it has a successor. No node is given such a key.
-        is_foreign: Whether someone else signs with it, so that finding it in the validator set proves nothing.
-    """
+    """The replica's information about one key."""
 
     address: str
     height: int = 0
+    """The height of its last vote, or 0."""
     is_replaced: bool = False
+    """Whether the chain or the other members show that it has a successor. No node is given such a key."""
     is_foreign: bool = False
+    """Whether someone else signs with it, so that finding it in the validator set proves nothing."""
 
 
 class KeyChoice:

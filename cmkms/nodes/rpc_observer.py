@@ -82,32 +82,29 @@ _REPORT: Final = Decoder(_RelayReport)
 
 
 class Standstill(Struct, frozen=True):
-    """What a node shows about a chain that has no block after `tip`. This is only for monitoring.
-
-    Attributes:
-        problem: Why it shows nothing.
-        height: The height that it is voting on. Before the first block, that is the chain's initial height.
-        peers: The number of its peers that have stopped at the same block.
-        peers_height: The height that its peers have reached if they have committed a later block, or else 0.
-        voted: This key's last vote at the current height.
-        awaits_vote: Whether the current round lacks a vote that this key should have cast by now.
-        needs_key: Whether the chain cannot advance without this key.
-        is_own: Whether the node is the validator's own.
-        is_idle: Whether it is waiting for transactions, and has a peer for each of the other validators.
-        is_busy: Whether it responds, but not with its consensus state, which it locks while it executes a block.
-    """
+    """What a node shows about a chain that has no block after `tip`. This is only for monitoring."""
 
     tip: int
     problem: Problem | None = None
+    """Why it shows nothing."""
     height: int = 0
+    """The height that it is voting on. Before the first block, that is the chain's initial height."""
     peers: int = 0
+    """The number of its peers that have stopped at the same block."""
     peers_height: int = 0
+    """The height that its peers have reached if they have committed a later block, or else 0."""
     voted: HRS = NEVER
+    """This key's last vote at the current height."""
     awaits_vote: bool = False
+    """Whether the current round lacks a vote that this key should have cast by now."""
     needs_key: bool = False
+    """Whether the chain cannot advance without this key."""
     is_own: bool = False
+    """Whether the node is the validator's own."""
     is_idle: bool = False
+    """Whether it is waiting for transactions, and has a peer for each of the other validators."""
     is_busy: bool = False
+    """Whether it responds, but not with its consensus state, which it locks while it executes a block."""
 
 
 class PowerReport(NamedTuple):

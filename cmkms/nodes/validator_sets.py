@@ -32,19 +32,16 @@ _MAX_THREADS: Final = 4
 
 
 class KeyQuery(NamedTuple):
-    """A query for which of a validator's keys is in the validator set.
-
-    Attributes:
-        addresses: The addresses of the validator's keys.
-        chain_ids: The chain IDs that an endpoint may report.
-        height: The node's height, or 0 if it is unknown.
-        not_before: The height of the validator's last vote. The set at an earlier height is out of date.
-    """
+    """A query for which of a validator's keys is in the validator set."""
 
     addresses: Collection[str]
+    """The addresses of the validator's keys."""
     chain_ids: Collection[str]
+    """The chain IDs that an endpoint may report."""
     height: int
+    """The node's height, or 0 if it is unknown."""
     not_before: int
+    """The height of the validator's last vote. The set at an earlier height is out of date."""
 
 
 class _ValidatorSet(NamedTuple):
@@ -91,15 +88,12 @@ def _newest_addresses(results: list[_ValidatorSet], not_before: int) -> Collecti
 
 
 class _Source:
-    """One endpoint and its track record.
-
-    Attributes:
-        latest: The result of the last lookup, or None if it failed.
-    """
+    """One endpoint and its track record."""
 
     def __init__(self, node: NodeRpc) -> None:
         self._node = node
         self.latest: _ValidatorSet | None = None
+        """The result of the last lookup, or None if it failed."""
         self._consecutive_successes = 0
         """The number of consecutive lookups that succeeded in time."""
         self._successes_required = 0

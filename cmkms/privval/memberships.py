@@ -17,18 +17,15 @@ _MAX_ENTRY_BYTES: Final = 128
 
 
 class KeyMembership(Struct, frozen=True):
-    """The membership under which a key signs for a chain.
-
-    Attributes:
-        address: The key's address.
-        number: The membership's number. It starts at 1 for each key, and every change increments it.
-        needed: How many members must accept a vote, or 0 if that is not stated.
-    """
+    """The membership under which a key signs for a chain."""
 
     chain_id: str
     address: bytes
+    """The key's address."""
     number: int
+    """The membership's number. It starts at 1 for each key, and every change increments it."""
     needed: int = 0
+    """How many members must accept a vote, or 0 if that is not stated."""
 
 
 def encode_memberships(memberships: Sequence[KeyMembership]) -> bytes:

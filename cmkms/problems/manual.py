@@ -23,25 +23,22 @@ _LINK: Final = re.compile(r"\[(?P<text>[^][]+)\]\((?P<target>[^)]+)\)")
 
 
 class Entry(Struct, frozen=True, forbid_unknown_fields=True):
-    """One row of a troubleshooting page. The text fields are Markdown.
-
-    Attributes:
-        code: The entry's stable name, which is also its anchor.
-        symptoms: The visible symptoms, with message fragments in backticks.
-        explanation: The meaning of the symptoms.
-        remedy: The fix. If every `Problem` with this code has advice, the file has none, and the first one's is used.
-        aliases: Other names for the entry, such as related alerts.
-        keywords: Everyday words and phrases, in lowercase, for which this entry is the best answer.
-        incident: The anchor of the section in `docs/INCIDENTS.md` that covers the entry, if any.
-    """
+    """One row of a troubleshooting page. The text fields are Markdown."""
 
     code: str
+    """The entry's stable name, which is also its anchor."""
     symptoms: str
+    """The visible symptoms, with message fragments in backticks."""
     explanation: str
+    """The meaning of the symptoms."""
     remedy: str = ""
+    """The fix. If every `Problem` with this code has advice, the file has none, and the first one's is used."""
     aliases: tuple[str, ...] = ()
+    """Other names for the entry, such as related alerts."""
     keywords: tuple[str, ...] = ()
+    """Everyday words and phrases, in lowercase, for which this entry is the best answer."""
     incident: str = ""
+    """The anchor of the section in `docs/INCIDENTS.md` that covers the entry, if any."""
 
     @property
     def names(self) -> tuple[str, ...]:

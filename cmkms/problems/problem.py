@@ -16,17 +16,14 @@ THE_NODE: Final = "the node"
 
 
 class Remedy(Struct, frozen=True, omit_defaults=True):
-    """A command that resolves a problem.
-
-    Attributes:
-        command: The command's arguments, unquoted.
-        replica: Where to run it: a replica ID, `EVERY_REPLICA`, `ANY_REPLICA`, or empty for the affected replica.
-        first: A manual step or check that the operator must complete beforehand.
-    """
+    """A command that resolves a problem."""
 
     command: tuple[str, ...]
+    """The command's arguments, unquoted."""
     replica: str = ""
+    """Where to run it: a replica ID, `EVERY_REPLICA`, `ANY_REPLICA`, or empty for the affected replica."""
     first: str = ""
+    """A manual step or check that the operator must complete beforehand."""
 
     def render(self, here: str = "") -> str:
         """Format the remedy for an operator on the replica `here`, quoted so that it can be pasted into a shell."""
@@ -40,23 +37,21 @@ class Problem(Struct, frozen=True):
 
     Templates refer to fields or properties in braces. A tuple is rendered as a comma-separated list. The format specs
     `and` and `or` put that word before the last item, and `are` also appends "is" or "are".
-
-    Attributes:
-        code: The stable name of its entry in `manual.toml`, shared by problems with the same cause and remedy.
-        message: The template that says what is wrong.
-        advice: The template that says what to do, in which `{run}` stands for the command. It follows the message, as a
-            separate sentence if it is capitalized.
-        command: The template for the command that resolves it, if any. Each word remains one argument.
-        run_on: The template for `Remedy.replica`.
-        first: See `Remedy.first`.
     """
 
     code: ClassVar[str]
+    """The stable name of its entry in `manual.toml`, shared by problems with the same cause and remedy."""
     message: ClassVar[str]
+    """The template that says what is wrong."""
     advice: ClassVar[str] = ""
+    """The template that says what to do, in which `{run}` stands for the command. It follows the message, as a separate
+    sentence if it is capitalized."""
     command: ClassVar[str] = ""
+    """The template for the command that resolves it, if any. Each word remains one argument."""
     run_on: ClassVar[str] = ""
+    """The template for `Remedy.replica`."""
     first: ClassVar[str] = ""
+    """See `Remedy.first`."""
 
     def __str__(self) -> str:
         return self.template().format_map(_Parameters(self))

@@ -44,19 +44,16 @@ REPORT_SECONDS: Final = 1.0
 
 
 class Keys(NamedTuple):
-    """A replica's key material.
-
-    Attributes:
-        identity: The identity key that authenticates the replica to its peers.
-        loaded: The consensus keys.
-        shares: The key share stores. A chain can have one without a loaded key, for example before the DKG has run.
-        never_signed: The keys that, according to the operator, have never signed.
-    """
+    """A replica's key material."""
 
     identity: Identity
+    """The identity key that authenticates the replica to its peers."""
     loaded: Sequence[LoadedKey]
+    """The consensus keys."""
     shares: Mapping[KeyId, ShareStore]
+    """The key share stores. A chain can have one without a loaded key, for example before the DKG has run."""
     never_signed: Container[str]
+    """The keys that, according to the operator, have never signed."""
 
 
 class Assembly(NamedTuple):

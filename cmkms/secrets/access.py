@@ -26,22 +26,19 @@ class Published(Struct, frozen=True):
 
 
 class Access(Struct, frozen=True):
-    """Everything that determines who gets an application's secrets from one key server.
-
-    Attributes:
-        developer: The developer key in effect, or empty if the server's file does not list the application.
-        listed: The key in the server's file. It differs from `developer` while a change awaits the operator's approval.
-        pinned: The key that the server remembers, even after the application has left its file.
-        issuer: A digest of the token issuer and audience, or empty if tokens are not accepted.
-        revoked: The numbers of the publications whose revocation the server has recorded.
-    """
+    """Everything that determines who gets an application's secrets from one key server."""
 
     developer: bytes = b""
+    """The developer key in effect, or empty if the server's file does not list the application."""
     listed: bytes = b""
+    """The key in the server's file. It differs from `developer` while a change awaits the operator's approval."""
     pinned: bytes = b""
+    """The key that the server remembers, even after the application has left its file."""
     issuer: str = ""
+    """A digest of the token issuer and audience, or empty if tokens are not accepted."""
     published: Published | None = None
     revoked: tuple[int, ...] = ()
+    """The numbers of the publications whose revocation the server has recorded."""
 
     @property
     def releases(self) -> tuple[ReleaseSummary, ...]:
@@ -109,19 +106,16 @@ class AccessRequest(Struct, frozen=True):
 
 
 class AccessReport(Struct, frozen=True):
-    """The response. It is public, so it names only the requested applications, and merely counts the rest.
-
-    Attributes:
-        configured: The number of all applications that have a developer.
-        revoked: The number of all applications whose newest publication is revoked.
-        settings: The server's `Service.settings`.
-    """
+    """The response. It is public, so it names only the requested applications, and merely counts the rest."""
 
     operator: str
     apps: dict[str, Access]
     configured: int
+    """The number of all applications that have a developer."""
     revoked: int
+    """The number of all applications whose newest publication is revoked."""
     settings: dict[str, str]
+    """The server's `Service.settings`."""
 
     @property
     def other_configured(self) -> int:

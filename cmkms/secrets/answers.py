@@ -41,20 +41,17 @@ class ServerAddress(Struct, frozen=True):
 
 
 class KeyAnswer(Struct, frozen=True):
-    """The response to `GET /pubkey`.
-
-    Attributes:
-        version: The epoch of the share set. The master key is the same in every epoch.
-        holders: The shareholders, by key server ID.
-        servers: The shareholders' addresses.
-    """
+    """The response to `GET /pubkey`."""
 
     operator: str
     master_public_key: str
     version: int
+    """The epoch of the share set. The master key is the same in every epoch."""
     threshold: int
     holders: _Holders
+    """The shareholders, by key server ID."""
     servers: Annotated[dict[str, ServerAddress], Meta(max_length=64)]
+    """The shareholders' addresses."""
 
     @property
     def common(self) -> object:
@@ -97,43 +94,40 @@ class ShareState(StrEnum):
 
 
 class ServerStatus(Struct, frozen=True):
-    """The response to `GET /status`.
-
-    Attributes:
-        epoch: The epoch of the server's share, or 0 if it has none.
-        since: When that share was created, or 0 if it has none.
-        why: The condition that the server is waiting for.
-        loss: Set if too few shares of the master key remain.
-        file: A digest of the configuration file.
-        published: A digest of the published releases that the server gives to applications.
-        trouble: Any problem other than a missing share.
-        time: The server's clock, as a Unix time.
-        clock_skew: The difference between that clock and the client's, in seconds. The client fills this in.
-        catching_up: Whether the server has just started, and is still comparing its publications with the others'.
-        refuses_tokens: Whether the server lacks the keys of the configured token issuer.
-        is_suspended: Whether the server withholds every publication, because its file has no `[developers]` table.
-        chain: The server's chain ID, which determines the defaults in its configuration file.
-        backup: A value of `Backup`, or empty if the server runs the previous release.
-    """
+    """The response to `GET /status`."""
 
     operator: str
     release: str
     epoch: int
+    """The epoch of the server's share, or 0 if it has none."""
     since: int
+    """When that share was created, or 0 if it has none."""
     threshold: int
     holders: dict[str, str]
     why: str
+    """The condition that the server is waiting for."""
     loss: str
+    """Set if too few shares of the master key remain."""
     file: str = ""
+    """A digest of the configuration file."""
     trouble: str = ""
+    """Any problem other than a missing share."""
     time: int = 0
+    """The server's clock, as a Unix time."""
     clock_skew: int = msgspec.field(default=0, name="apart")
+    """The difference between that clock and the client's, in seconds. The client fills this in."""
     published: str = ""
+    """A digest of the published releases that the server gives to applications."""
     catching_up: bool = False
+    """Whether the server has just started, and is still comparing its publications with the others'."""
     refuses_tokens: bool = False
+    """Whether the server lacks the keys of the configured token issuer."""
     is_suspended: bool = False
+    """Whether the server withholds every publication, because its file has no `[developers]` table."""
     chain: int = 0
+    """The server's chain ID, which determines the defaults in its configuration file."""
     backup: str = ""
+    """A value of `Backup`, or empty if the server runs the previous release."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,29 +63,26 @@ class ReleaseOutline(Struct, frozen=True):
 
 
 class Inventory(Struct, frozen=True):
-    """The decrypted response.
-
-    Attributes:
-        digests: The digest of each application's log, if the request names no application.
-        log: The application's publications, if the newest is in effect.
-        served: The releases that the application gets.
-        methods: The attestation methods that the server accepts.
-        revoked: The application's publications, if the newest is revoked.
-        pinned: Each application's pinned developer key, if the request names no application.
-        revoked_numbers: The numbers of each application's revoked publications, if the request names no application.
-        owner_claims: The claims of which a release must require one in order to admit tokens.
-        backup: A value of `Backup`, or empty if the server runs the previous release.
-    """
+    """The decrypted response."""
 
     digests: dict[str, str] = {}
+    """The digest of each application's log, if the request names no application."""
     log: PublicationLog | None = None
+    """The application's publications, if the newest is in effect."""
     served: tuple[ReleaseOutline, ...] = ()
+    """The releases that the application gets."""
     methods: frozenset[str] = frozenset()
+    """The attestation methods that the server accepts."""
     revoked: PublicationLog | None = None
+    """The application's publications, if the newest is revoked."""
     pinned: dict[str, bytes] | None = None
+    """Each application's pinned developer key, if the request names no application."""
     revoked_numbers: dict[str, tuple[int, ...]] = {}
+    """The numbers of each application's revoked publications, if the request names no application."""
     owner_claims: frozenset[str] = GOOGLE_OWNER_CLAIMS
+    """The claims of which a release must require one in order to admit tokens."""
     backup: str = ""
+    """A value of `Backup`, or empty if the server runs the previous release."""
 
     @property
     def stored(self) -> PublicationLog | None:

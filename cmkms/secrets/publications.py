@@ -32,15 +32,12 @@ _MAX_EARLIER_BYTES: Final = 128 * 1024
 
 
 class ReleaseChange(Struct, frozen=True):
-    """The changes made by one publication.
-
-    Attributes:
-        number: The publication's Unix time, by the developer's clock.
-        by: The developer's key, in hex.
-    """
+    """The changes made by one publication."""
 
     number: int
+    """The publication's Unix time, by the developer's clock."""
     by: str
+    """The developer's key, in hex."""
     what: tuple[str, ...]
 
 

@@ -24,26 +24,22 @@ _KEY_PREFIX: Final = 16
 
 
 class ReleaseSummary(Struct, frozen=True):
-    """Enough of a release to compare it with another, without revealing its contents.
-
-    Attributes:
-        image_id: A digest of the application and the image.
-        keys: The first characters of each key.
-        claims: A digest of the required claims, or empty if there are none.
-        secrets: A digest of the environment.
-        image: The image itself, which appears in the public history anyway.
-        admits_tokens: Whether the claims admit any token.
-        claim_names: The claims for which the release requires a value, without those values. The previous release
-            omits them.
-    """
+    """Enough of a release to compare it with another, without revealing its contents."""
 
     image_id: str
+    """A digest of the application and the image."""
     keys: tuple[str, ...]
+    """The first characters of each key."""
     claims: str
+    """A digest of the required claims, or empty if there are none."""
     secrets: str
+    """A digest of the environment."""
     image: str
+    """The image itself, which appears in the public history anyway."""
     admits_tokens: bool
+    """Whether the claims admit any token."""
     claim_names: tuple[str, ...] = ()
+    """The claims for which the release requires a value, without those values. The previous release omits them."""
 
     def under(self, owner_claims: AbstractSet[str]) -> Self:
         """Return the summary as a key server with these owner claims reports it."""

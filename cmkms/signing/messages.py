@@ -7,20 +7,17 @@ from cmkms.signing.answers import Answer
 
 
 class Forward(Struct, frozen=True):
-    """A node's request, forwarded to the leader `target`.
-
-    Attributes:
-        hops: The remaining hops, at most 2. A replica other than the target relays the request if any are left.
-        budget_ms: How long the node will wait for the response.
-        request: The privval message, without its length prefix.
-    """
+    """A node's request, forwarded to the leader `target`."""
 
     rpc: int
     chain_id: KeyId
     target: str
     hops: int
+    """The remaining hops, at most 2. A replica other than the target relays the request if any are left."""
     budget_ms: int
+    """How long the node will wait for the response."""
     request: bytes
+    """The privval message, without its length prefix."""
 
 
 class ForwardFromNode(Forward, frozen=True):

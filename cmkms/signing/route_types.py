@@ -53,15 +53,11 @@ class PeerSender(Protocol):
 
 
 class Routing(Struct, frozen=True):
-    """The collaborators that forwarding needs.
-
-    Attributes:
-        verify: Checks a signature by the key, given the sign-bytes and the signature.
-        others_would_reject: Returns whether most guards would reject a vote, judging by their reports and the leader's
-            refusal.
-    """
+    """The collaborators that forwarding needs."""
 
     routes: Routes
     send: PeerSender
     verify: Callable[[bytes, bytes], bool]
+    """Checks a signature by the key, given the sign-bytes and the signature."""
     others_would_reject: Callable[[HRS, bytes, str], bool]
+    """Returns whether most guards would reject a vote, judging by their reports and the leader's refusal."""

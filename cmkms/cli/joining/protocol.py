@@ -34,33 +34,27 @@ type Table = dict[str, str | list[str]]
 
 
 class ChainOffer(Struct, frozen=True):
-    """One chain's settings.
-
-    Attributes:
-        place: Where the new host keeps the key, as a key reference. Empty for a key in shares.
-        threshold: The threshold that an operator has set for the shares, or 0.
-    """
+    """One chain's settings."""
 
     id: str
     pub_key: bytes
     place: str
+    """Where the new host keeps the key, as a key reference. Empty for a key in shares."""
     settings: Table
     threshold: int = 0
+    """The threshold that an operator has set for the shares, or 0."""
     threshold_reason: str = ""
 
 
 class Offer(Struct, frozen=True):
-    """The settings for a new host.
-
-    Attributes:
-        lines: The entries of the other replicas, as they will be after the change.
-        settings: The top-level settings other than a chain's.
-        tables: The tables of the key stores and the shares, by name.
-    """
+    """The settings for a new host."""
 
     lines: list[str]
+    """The entries of the other replicas, as they will be after the change."""
     settings: Table
+    """The top-level settings other than a chain's."""
     tables: dict[str, Table]
+    """The tables of the key stores and the shares, by name."""
     chains: list[ChainOffer]
 
 

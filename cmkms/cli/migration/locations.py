@@ -17,19 +17,16 @@ from cmkms.config.cutover_record import set_aside_path
 
 
 class Files(Struct, frozen=True):
-    """The files for one chain in one home, which may be missing or unreadable.
-
-    Attributes:
-        keys: Candidate key files. There is more than one only if their contents differ.
-        states: State files that all apply; the highest wins.
-        candidate_states: Candidate state files of which only one is correct. Used instead of `states`.
-        folder: The configuration's directory, relative to which candidates were found.
-    """
+    """The files for one chain in one home, which may be missing or unreadable."""
 
     keys: tuple[Path, ...] = ()
+    """Candidate key files. There is more than one only if their contents differ."""
     states: tuple[Path, ...] = ()
+    """State files that all apply; the highest wins."""
     candidate_states: tuple[Path, ...] = ()
+    """Candidate state files of which only one is correct. Used instead of `states`."""
     folder: Path = Path()
+    """The configuration's directory, relative to which candidates were found."""
 
     def with_key(self, key: Path) -> Files:
         """Select one of `keys` and the matching state file: both inside `folder`, or both outside it."""

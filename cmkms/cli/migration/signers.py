@@ -48,20 +48,17 @@ _KEPT_SETTINGS: Final[dict[str, Callable[[str], object]]] = {
 
 
 class ForeignDevice(Struct, frozen=True):
-    """A key that stays where it is, in a PKCS#11 device or another signing store.
-
-    Attributes:
-        key: The key's name, as in `key = "STORE:NAME"`.
-        table: The settings that the key needs in the store's table. An empty value must remain unset.
-        access: What the operator must do to give the replicas access to the key.
-        slot_or_connector: A slot or connector that identifies the device but has no equivalent in the table.
-    """
+    """A key that stays where it is, in a PKCS#11 device or another signing store."""
 
     store: str
     key: str
+    """The key's name, as in `key = "STORE:NAME"`."""
     table: tuple[tuple[str, str], ...]
+    """The settings that the key needs in the store's table. An empty value must remain unset."""
     access: str
+    """What the operator must do to give the replicas access to the key."""
     slot_or_connector: str = ""
+    """A slot or connector that identifies the device but has no equivalent in the table."""
 
     @property
     def place(self) -> str:
@@ -86,34 +83,31 @@ class TmkmsSettings(Struct, frozen=True):
 
 
 class ForeignChain(Struct, frozen=True):
-    """One chain as configured in one home of another signer.
-
-    Attributes:
-        home: The configuration file, or a standalone key or state file.
-        id: The chain ID, or None for a key or state without a configuration.
-        key_type: The type of a bare key, or empty if the configuration does not state it.
-        homes_needed: The number of homes that must be read to determine the last signed height reliably.
-        left_out: Settings that have no cmkms equivalent.
-        devices: Keys stored in devices. There should be only one key among these and the key files.
-        settings: The settings of `replica` that cmkms supports as well.
-        node: The node's settings, if this is a node's home.
-        tmkms: Likewise for tmkms.
-    """
+    """One chain as configured in one home of another signer."""
 
     signer: str
     home: Path
+    """The configuration file, or a standalone key or state file."""
     id: str | None = None
+    """The chain ID, or None for a key or state without a configuration."""
     files: Files = Files()
     key_type: str = ""
+    """The type of a bare key, or empty if the configuration does not state it."""
     no_key_reason: str = "no key was found; add a key file to the paths"
     homes_needed: int = 1
+    """The number of homes that must be read to determine the last signed height reliably."""
     nodes: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
+    """Settings that have no cmkms equivalent."""
     devices: tuple[ForeignDevice, ...] = ()
+    """Keys stored in devices. There should be only one key among these and the key files."""
     replica: str = ""
     settings: Mapping[str, str] = {}
+    """The settings of `replica` that cmkms supports as well."""
     node: NodeSettings | None = None
+    """The node's settings, if this is a node's home."""
     tmkms: TmkmsSettings | None = None
+    """Likewise for tmkms."""
 
     @property
     def is_key_file(self) -> bool:

@@ -26,15 +26,12 @@ _OTHERWISE: Final = "if you do not have the latest state, use --above HEIGHT"
 
 
 class LastSignature(Struct, frozen=True):
-    """The highest state that was found, and the file it came from.
-
-    Attributes:
-        is_proven: Whether a signature in the file, or the key next to it, proves which key it belongs to.
-    """
+    """The highest state that was found, and the file it came from."""
 
     state: SignState
     where: str
     is_proven: bool
+    """Whether a signature in the file, or the key next to it, proves which key it belongs to."""
 
 
 @explain_denied()

@@ -31,23 +31,20 @@ class LinkState(StrEnum):
 
 
 class PeerLinkStatus(Struct, frozen=True):
-    """The status of the connection to one peer.
-
-    Attributes:
-        since: When the state last changed (Unix time).
-        last_seen: Seconds since the last message, or None if there has been none.
-        detail: The reason the peer is not connected.
-        rejects_us: Whether the peer is running but rejects this replica.
-    """
+    """The status of the connection to one peer."""
 
     id: str
     address: str
     connected: bool
     since: float
+    """When the state last changed (Unix time)."""
     last_seen: float | None
+    """Seconds since the last message, or None if there has been none."""
     detail: str
+    """The reason the peer is not connected."""
     release: str
     rejects_us: bool = False
+    """Whether the peer is running but rejects this replica."""
     round_trip: float | None = None
 
 

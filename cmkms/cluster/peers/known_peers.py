@@ -21,18 +21,15 @@ from cmkms.config.model import HostPort, Peer
 
 
 class KnownPeer(Struct, frozen=True):
-    """A replica that we can connect to.
-
-    Attributes:
-        identities: The SHA-256 hashes of its identity keys in the current rosters.
-        pinned: Whether its key must be in `keys`, so that a certificate from the consensus key is not enough.
-    """
+    """A replica that we can connect to."""
 
     id: str
     addrs: tuple[HostPort, ...]
     keys: frozenset[bytes]
     identities: frozenset[bytes] = frozenset()
+    """The SHA-256 hashes of its identity keys in the current rosters."""
     pinned: bool = True
+    """Whether its key must be in `keys`, so that a certificate from the consensus key is not enough."""
 
 
 def known_peers(

@@ -292,20 +292,17 @@ class PeerList(OwnMessage, frozen=True):
 
 
 class Status(OwnMessage, frozen=True):
-    """The sender's view of the cluster, sent at the start of a session and after every change.
-
-    Attributes:
-        leader: The leader of `term` as far as the sender knows, or empty if there is none.
-        hears: The members that have a session with the sender.
-        nodes: The number of node connections that it serves.
-        able: The keys for which it can reach a majority of guards.
-    """
+    """The sender's view of the cluster, sent at the start of a session and after every change."""
 
     term: Number
     leader: Replica
+    """The leader of `term` as far as the sender knows, or empty if there is none."""
     hears: Replicas
+    """The members that have a session with the sender."""
     nodes: Annotated[int, U32]
+    """The number of node connections that it serves."""
     able: Annotated[tuple[KeyId, ...], Many("H", MAX_GUARDS, CHAIN_ID)]
+    """The keys for which it can reach a majority of guards."""
     guards: MostlyUnchangedClaims
 
 

@@ -20,18 +20,15 @@ from cmkms.core.guard.observation import ByNode, ChainObservation, with_node
 
 
 class Watch(Struct, frozen=True):
-    """The wait for a block that is committed after the monotonic time `since`.
-
-    Attributes:
-        watermark_height: The height of the guard's watermark at that time. Every block below it is old.
-        lowest_tips: The lowest tip that each node has shown since.
-        new_block: A height above which none had begun at that time, or None until a node has shown such a block.
-    """
+    """The wait for a block that is committed after the monotonic time `since`."""
 
     since: float
     watermark_height: int
+    """The height of the guard's watermark at that time. Every block below it is old."""
     lowest_tips: ByNode[int] = ()
+    """The lowest tip that each node has shown since."""
     new_block: int | None = None
+    """A height above which none had begun at that time, or None until a node has shown such a block."""
 
     def covers(self, height: int) -> bool:
         """Return True if `height` is known to have begun after this watch did."""

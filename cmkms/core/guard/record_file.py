@@ -68,17 +68,14 @@ class Corruption(Enum):
 
 
 class Survey(Struct, frozen=True):
-    """The result of validating a guard file.
-
-    Attributes:
-        highest: The newest readable record, or None if every copy is unreadable.
-        corruption: The reason the file must not be used, or None.
-        damage: Descriptions of individual damaged copies, which can be repaired.
-    """
+    """The result of validating a guard file."""
 
     highest: GuardRecord | None
+    """The newest readable record, or None if every copy is unreadable."""
     corruption: Defect | None
+    """The reason the file must not be used, or None."""
     damage: tuple[str, ...]
+    """Descriptions of individual damaged copies, which can be repaired."""
 
 
 def survey(data: bytes) -> Survey:

@@ -68,15 +68,6 @@ class GuardRecord(Struct, frozen=True):
 
     At most one of `allowed_height` and `is_unproven` is set, and neither unless the key is ours, because all three
     facts share one field on disk.
-
-    Attributes:
-        sequence: The number of writes to this file.
-        armed: Whether the guard is active, meaning that it accepts votes under `roster_id`.
-        hrs: The watermark.
-        sign_bytes: The vote that was accepted at `hrs`, or None if `hrs` is blocked.
-        allowed_height: A height that the operator has permitted even if it is far ahead of the watermark.
-        is_unproven: Whether another signer may have signed past the watermark, so that the next vote needs proof.
-        is_imported: Whether an unproven watermark came from a state file, of which the peers may know nothing.
     """
 
     chain_id: KeyId
@@ -85,14 +76,21 @@ class GuardRecord(Struct, frozen=True):
     file_id: bytes
     roster_id: RosterId
     sequence: int
+    """The number of writes to this file."""
     armed: bool
+    """Whether the guard is active, meaning that it accepts votes under `roster_id`."""
     hrs: HRS
+    """The watermark."""
     sign_bytes: bytes | None
+    """The vote that was accepted at `hrs`, or None if `hrs` is blocked."""
     accepted_at: int
     allowed_height: int | None = None
+    """A height that the operator has permitted even if it is far ahead of the watermark."""
     custody: Custody = NEVER_TRANSFERRED
     is_unproven: bool = False
+    """Whether another signer may have signed past the watermark, so that the next vote needs proof."""
     is_imported: bool = False
+    """Whether an unproven watermark came from a state file, of which the peers may know nothing."""
 
     @property
     def is_exported(self) -> bool:

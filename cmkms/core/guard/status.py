@@ -65,19 +65,7 @@ PHASE_TRANSITIONS: Final = {
 
 
 class GuardStatus(Struct, frozen=True):
-    """The state of one guard, as reported by its replica.
-
-    Attributes:
-        initial: The initial watermark, either as given by an operator or as fixed when the guard was bound. For an
-            active guard, see the module docstring.
-        agreed_digest: The digest of the activation that the guard is bound to or would bind to; later, the hash of the
-            roster that it is ready to start. Empty if there is neither.
-        reason: Advice for the operator if the guard is refused or disabled, missed a membership change or has an
-            unusable state file. At most `MAX_REASON_BYTES` long.
-        state_file_signature: The last signature in a state file in the replica's home. It cannot activate a key, but no
-            inactive guard will start below it.
-        vote_digest: The SHA-256 of the sign-bytes accepted at `hrs`, or empty if `hrs` is blocked.
-    """
+    """The state of one guard, as reported by its replica."""
 
     chain_id: KeyId
     key_hash: bytes
@@ -87,10 +75,19 @@ class GuardStatus(Struct, frozen=True):
     sequence: int = 0
     hrs: HRS = NEVER
     initial: InitialWatermark = UNKNOWN
+    """The initial watermark, either as given by an operator or as fixed when the guard was bound. For an active guard,
+    see the module docstring."""
     agreed_digest: bytes = b""
+    """The digest of the activation that the guard is bound to or would bind to; later, the hash of the roster that it
+    is ready to start. Empty if there is neither."""
     reason: str = ""
+    """Advice for the operator if the guard is refused or disabled, missed a membership change or has an unusable state
+    file. At most `MAX_REASON_BYTES` long."""
     state_file_signature: InitialWatermark = UNKNOWN
+    """The last signature in a state file in the replica's home. It cannot activate a key, but no inactive guard will
+    start below it."""
     vote_digest: bytes = b""
+    """The SHA-256 of the sign-bytes accepted at `hrs`, or empty if `hrs` is blocked."""
 
     @property
     def is_blocked(self) -> bool:

@@ -10,23 +10,20 @@ from cmkms.core.guard.observation import ByNode, ChainObservation
 
 
 class Trust(Struct, frozen=True, kw_only=True):
-    """The two doubts, and what the guard has observed since its last interruption.
-
-    Attributes:
-        may_have_lost_votes: The guard's file, or the starting point of its roster, may come from a restored host.
-        had_other_signer: Another signer has had the key, and may have signed past every guard's watermark.
-        interrupted_at: The monotonic time of the latest interruption.
-        watch: The watch for a new block that began then.
-        confirmed: The height from which an operator has confirmed that nothing was signed, or None.
-        nodes: Each node's latest response about this key.
-    """
+    """The two doubts, and what the guard has observed since its last interruption."""
 
     may_have_lost_votes: bool
+    """The guard's file, or the starting point of its roster, may come from a restored host."""
     had_other_signer: bool
+    """Another signer has had the key, and may have signed past every guard's watermark."""
     interrupted_at: float
+    """The monotonic time of the latest interruption."""
     watch: Watch
+    """The watch for a new block that began then."""
     confirmed: int | None = None
+    """The height from which an operator has confirmed that nothing was signed, or None."""
     nodes: ByNode[ChainObservation] = ()
+    """Each node's latest response about this key."""
 
     @property
     def has_doubt(self) -> bool:

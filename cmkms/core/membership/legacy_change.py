@@ -15,22 +15,19 @@ from cmkms.core.votes.names import KeyId
 
 
 class LegacyChange(Struct, frozen=True):
-    """A membership change as an older release represented it.
-
-    Attributes:
-        previous: The link in the old roster's hash.
-        leaving: The members of the old roster.
-        members: The members of the next roster.
-        lowers_to: The HRS at which all guards restart after a watermark reset.
-    """
+    """A membership change as an older release represented it."""
 
     chain_id: KeyId
     key_hash: bytes
     number: int
     previous: bytes
+    """The link in the old roster's hash."""
     leaving: tuple[Member, ...]
+    """The members of the old roster."""
     members: tuple[Member, ...]
+    """The members of the next roster."""
     lowers_to: HRS | None = None
+    """The HRS at which all guards restart after a watermark reset."""
 
     @property
     def before(self) -> RosterId:

@@ -55,18 +55,15 @@ class Choice(Struct, frozen=True):
 
 
 class Statement(Struct, frozen=True):
-    """The state that a member reports when it promises a ballot.
-
-    Attributes:
-        voted: Its last vote for a roster. Except in `LEGACY_BALLOT`, agreements back the vote, so it cannot be made up.
-        is_replacement: Whether its guard file replaces a lost one, and so knows nothing of what that one had accepted.
-    """
+    """The state that a member reports when it promises a ballot."""
 
     member_id: str
     ballot: int
     watermark: Watermark
     voted: Choice | None = None
+    """Its last vote for a roster. Except in `LEGACY_BALLOT`, agreements back the vote, so it cannot be made up."""
     is_replacement: bool = False
+    """Whether its guard file replaces a lost one, and so knows nothing of what that one had accepted."""
 
 
 def _min_overlap(roster_size: int, first_size: int, second_size: int) -> int:

@@ -45,26 +45,23 @@ LONG_BLOCK_SECONDS: Final = 600.0
 
 
 class Observations(NamedTuple):
-    """What a replica has seen of one chain.
-
-    Attributes:
-        report: The validator's on-chain status, or None if no endpoint has been polled yet.
-        standstills: What the endpoints that are stuck at the report's height show about it.
-        last_votes: Each node's latest request for a vote, on any replica.
-        own_node_count: The number of validator nodes and endpoints in the configuration.
-        max_age: For how many seconds a precommit in a block counts as recent.
-        signed_at: The monotonic time of the last signature at each recent height.
-        name_node: Returns what a message calls the node at an address.
-    """
+    """What a replica has seen of one chain."""
 
     blocks: MissedBlocks
     report: OnChain | None
+    """The validator's on-chain status, or None if no endpoint has been polled yet."""
     standstills: Sequence[Standstill]
+    """What the endpoints that are stuck at the report's height show about it."""
     last_votes: Sequence[SignEvent]
+    """Each node's latest request for a vote, on any replica."""
     own_node_count: int
+    """The number of validator nodes and endpoints in the configuration."""
     max_age: float
+    """For how many seconds a precommit in a block counts as recent."""
     signed_at: Mapping[int, float]
+    """The monotonic time of the last signature at each recent height."""
     name_node: Callable[[str], str]
+    """Returns what a message calls the node at an address."""
 
     @property
     def last_vote(self) -> SignEvent | None:

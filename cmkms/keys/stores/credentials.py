@@ -36,28 +36,22 @@ _MAX_LOCKOUT_SECONDS: Final = 600.0
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Issued[Secret]:
-    """The result of a login.
-
-    Attributes:
-        lifetime: In seconds, and None if the issuer does not state it.
-        log_out: Revokes the secret, if the login created a session in the store.
-    """
+    """The result of a login."""
 
     secret: Secret
     lifetime: float | None
+    """In seconds, and None if the issuer does not state it."""
     log_out: Callable[[], object] | None = field(default=None, compare=False)
+    """Revokes the secret, if the login created a session in the store."""
 
 
 class Credentials[Secret]:
-    """The credentials for one store, which all of its keys share. Any thread may use them.
-
-    Attributes:
-        error: Why the latest login failed, or None if it succeeded.
-    """
+    """The credentials for one store, which all of its keys share. Any thread may use them."""
 
     def __init__(self, store: str, log_in: Callable[[], Issued[Secret]], rejection: type[CmkmsError]) -> None:
         """`store` names the store in errors. A request raises `rejection` if the store denies it access."""
         self.error: CmkmsError | None = None
+        """Why the latest login failed, or None if it succeeded."""
         self._store = store
         self._log_in = log_in
         self._rejection_type = rejection

@@ -35,14 +35,11 @@ _WORKING_SECONDS: Final = 2 * PROBE_SECONDS
 
 
 class _Module:
-    """A loaded PKCS#11 library. It can serve several tokens, or one token under its old and its new settings.
-
-    Attributes:
-        sessions: The logged-in session of each token, by label and serial number.
-    """
+    """A loaded PKCS#11 library. It can serve several tokens, or one token under its old and its new settings."""
 
     def __init__(self) -> None:
         self.sessions: dict[tuple[str, str], Any] = {}
+        """The logged-in session of each token, by label and serial number."""
         self._lock = threading.Lock()
         """Serializes calls, because modules are initialized without locking (`C_Initialize`)."""
         self._busy_since = math.inf

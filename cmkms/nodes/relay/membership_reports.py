@@ -29,12 +29,7 @@ class SavedReports(Struct, frozen=True):
 
 
 class MembershipReports:
-    """The memberships of the listed replicas, by identity.
-
-    Attributes:
-        barred: The replica, chain ID and key address for which no signature may be requested or used.
-        confirmed: The outdated memberships that have lasted from one call of `confirm` to the next.
-    """
+    """The memberships of the listed replicas, by identity."""
 
     def __init__(self, listed: Collection[bytes]) -> None:
         self._listed = set(listed)
@@ -43,7 +38,9 @@ class MembershipReports:
         self._reports: dict[bytes, tuple[KeyMembership, ...]] = {}
         self._suspected: set[Outdated] = set()
         self.barred: set[tuple[bytes, str, bytes]] = set()
+        """The replica, chain ID and key address for which no signature may be requested or used."""
         self.confirmed: set[Outdated] = set()
+        """The outdated memberships that have lasted from one call of `confirm` to the next."""
 
     @property
     def is_waiting(self) -> bool:

@@ -19,18 +19,15 @@ KeyReports = dict[bytes, set[str]]
 
 
 class NodeKey:
-    """The key against which the relay verifies signatures.
-
-    Attributes:
-        latest: The key that the node was last known to use, or else the configured one.
-        address: The address of that key, or empty until the node is known to have used one.
-        majority: How many replicas make a majority of those that the relay lists.
-    """
+    """The key against which the relay verifies signatures."""
 
     def __init__(self, configured: ValidatorKey, majority: int) -> None:
         self.latest = configured
+        """The key that the node was last known to use, or else the configured one."""
         self.address = b""
+        """The address of that key, or empty until the node is known to have used one."""
         self.majority = majority
+        """How many replicas make a majority of those that the relay lists."""
         self._by_address = {configured.address: configured}
         self._is_confirmed_on_connection = False
 

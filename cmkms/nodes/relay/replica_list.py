@@ -26,17 +26,14 @@ Replicas = frozenset[NamedIdentity]
 
 
 class ListState(Struct, frozen=True):
-    """What a relay remembers about its list across a restart or a handover.
-
-    Attributes:
-        setting: The `replica` setting when the relay last read it, against which an edit is detected.
-        listed: The replicas that may connect.
-        agreed: The membership that was last agreed, or None if there has been none.
-    """
+    """What a relay remembers about its list across a restart or a handover."""
 
     setting: Replicas
+    """The `replica` setting when the relay last read it, against which an edit is detected."""
     listed: Replicas
+    """The replicas that may connect."""
     agreed: MemberReport | None = None
+    """The membership that was last agreed, or None if there has been none."""
 
 
 def from_setting(replicas: Mapping[bytes, str]) -> Replicas:

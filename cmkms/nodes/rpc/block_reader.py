@@ -40,17 +40,14 @@ class Precommit(NamedTuple):
 
 
 class _CommitEntry(NamedTuple):
-    """One commit.
-
-    Attributes:
-        precommit: The validator's precommit, or None if it is absent or has an unknown format.
-        voters: The validators that voted. It is None once the block has been evaluated.
-    """
+    """One commit."""
 
     block: Block
     is_final: bool
     precommit: Precommit | None = None
+    """The validator's precommit, or None if it is absent or has an unknown format."""
     voters: frozenset[str | None] | None = None
+    """The validators that voted. It is None once the block has been evaluated."""
     set_hash: str = ""
     proposer: str = ""
 

@@ -70,19 +70,16 @@ class _ThrottledError(RpcError):
 
 
 class Limits(NamedTuple):
-    """The limits for one call.
-
-    Attributes:
-        max_bytes: How much of the body may be kept in memory, after `shrink`.
-        seconds: The deadline for one attempt, from the name lookup to the last byte.
-        idle_seconds: How long the endpoint may stay silent, if that is shorter than the deadline.
-        shrink: Filters out the unneeded parts of a body as it arrives.
-    """
+    """The limits for one call."""
 
     max_bytes: int
+    """How much of the body may be kept in memory, after `shrink`."""
     seconds: float
+    """The deadline for one attempt, from the name lookup to the last byte."""
     idle_seconds: float | None = None
+    """How long the endpoint may stay silent, if that is shorter than the deadline."""
     shrink: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
+    """Filters out the unneeded parts of a body as it arrives."""
 
 
 class HttpResponse(NamedTuple):

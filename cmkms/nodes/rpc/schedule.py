@@ -65,27 +65,24 @@ class Pace(NamedTuple):
 
 
 class Activity(NamedTuple):
-    """The validator activity that a replica can observe without querying the chain.
-
-    Attributes:
-        address: The address of the current key.
-        is_active: Whether that key has been activated.
-        is_served: Whether any replica is connected to a node.
-        height: The height of the last signature.
-        missed: The number of recent heights without a precommit.
-        is_urgent: Whether a block was just missed, so that the next ones decide whether to alert.
-        height_read_by_peer: The last block in which a peer has found our precommit.
-        is_unconfirmed: Whether this replica has found no recent one. It then checks a peer's report out of turn.
-    """
+    """The validator activity that a replica can observe without querying the chain."""
 
     address: str
+    """The address of the current key."""
     is_active: bool
+    """Whether that key has been activated."""
     is_served: bool
+    """Whether any replica is connected to a node."""
     height: int
+    """The height of the last signature."""
     missed: int
+    """The number of recent heights without a precommit."""
     is_urgent: bool = False
+    """Whether a block was just missed, so that the next ones decide whether to alert."""
     height_read_by_peer: int = 0
+    """The last block in which a peer has found our precommit."""
     is_unconfirmed: bool = False
+    """Whether this replica has found no recent one. It then checks a peer's report out of turn."""
 
 
 class RefreshSchedule:

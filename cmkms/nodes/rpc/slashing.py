@@ -27,17 +27,14 @@ _LEAVING_BLOCKS: Final = 3
 
 
 class SigningInfo(NamedTuple):
-    """A validator's signing info.
-
-    Attributes:
-        jailed_until: The end of the last jail time, in Unix time. It is 0 if never jailed and persists after an unjail.
-        counted: The number of blocks that the validator was expected to sign since it was last jailed.
-    """
+    """A validator's signing info."""
 
     missed: int
     jailed_until: int
+    """The end of the last jail time, in Unix time. It is 0 if never jailed and persists after an unjail."""
     is_tombstoned: bool
     counted: int
+    """The number of blocks that the validator was expected to sign since it was last jailed."""
 
     @property
     def is_idle_since_jailing(self) -> bool:

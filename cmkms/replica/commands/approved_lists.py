@@ -34,21 +34,18 @@ _SHELL_WORD: Final = re.compile(r"[\w.:=#\[\]-]+")
 
 
 class ListDifference(Struct, frozen=True):
-    """The difference between one host's approved list and the membership.
-
-    Attributes:
-        replica: The replica that runs on that host.
-        is_local: Whether `replica` is the local replica.
-        unapproved: Members that are missing from the list, or listed without their fingerprint.
-        surplus: Listed replicas that are not members.
-        lines: The peer lines that approve the other members on that host.
-    """
+    """The difference between one host's approved list and the membership."""
 
     replica: str
+    """The replica that runs on that host."""
     is_local: bool
+    """Whether `replica` is the local replica."""
     unapproved: tuple[str, ...]
+    """Members that are missing from the list, or listed without their fingerprint."""
     surplus: tuple[str, ...]
+    """Listed replicas that are not members."""
     lines: tuple[str, ...]
+    """The peer lines that approve the other members on that host."""
 
     def __str__(self) -> str:
         problems: list[str] = []

@@ -50,22 +50,19 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
 
 
 class _ChainKeys:
-    """The keys of one chain.
-
-    Attributes:
-        current: The keys that are signing or may start signing.
-        usable: The current keys, plus every other healthy, active key.
-    """
+    """The keys of one chain."""
 
     def __init__(self, replica: Replica, in_use: OpenKey) -> None:
         self._replica = replica
         self.in_use = in_use
         self.current = current_keys(replica, in_use)
+        """The keys that are signing or may start signing."""
         self.usable = [
             key
             for key in replica.keys_of(in_use.chain_id)
             if key in self.current or (key.is_active and key.has_usable_guard)
         ]
+        """The current keys, plus every other healthy, active key."""
 
     def apply(self, keys: Iterable[OpenKey], action: Callable[[OpenKey], None]) -> None:
         """Apply `action` to every key despite any failures, notify the peers, and raise the first failure."""

@@ -35,15 +35,12 @@ from cmkms.replica.control.replies import (
 
 
 class Request[ReplyT: Struct](Struct, tag_field="do", frozen=True, kw_only=True, omit_defaults=True):
-    """A control request, generic in its reply type.
-
-    Attributes:
-        chain: The chain whose current key the request applies to. Optional if the replica serves only one chain.
-        is_exact: Whether `chain` is a key ID, which selects that key even if it is not the current key.
-    """
+    """A control request, generic in its reply type."""
 
     chain: str | None = None
+    """The chain whose current key the request applies to. Optional if the replica serves only one chain."""
     is_exact: bool = field(name="exact", default=False)
+    """Whether `chain` is a key ID, which selects that key even if it is not the current key."""
 
     @classmethod
     def reply_type(cls) -> type[ReplyT]:
@@ -137,13 +134,10 @@ class GetExportStatus(Request[ExportStatus], tag="export status", frozen=True, k
 
 
 class ExportKey(Request[ExportStatus], tag="export", frozen=True, kw_only=True):
-    """Stop signing with all of a chain's keys, unless the reply has an obstacle or a doubt. It predates the stop.
-
-    Attributes:
-        despite_doubt: Whether the operator has named a height above which nothing is signed.
-    """
+    """Stop signing with all of a chain's keys, unless the reply has an obstacle or a doubt. It predates the stop."""
 
     despite_doubt: bool = False
+    """Whether the operator has named a height above which nothing is signed."""
 
 
 class ReclaimKey(Request[SigningState], tag="come back", frozen=True, kw_only=True):
@@ -182,22 +176,19 @@ class CheckApprovals(Request[Done], tag="check approvals", frozen=True, kw_only=
 
 
 class PlanChange(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
-    """Compute the effect of a membership change without approving it.
-
-    Attributes:
-        members: The new members, or `+ID` and `!ID` entries that add to and remove from the current members. Defaults
-            to the current members plus every replica in the peer list that has never been removed.
-        identities: Hex-encoded identities entered by the operator, by replica ID.
-        threshold: The number of guards that must accept a vote after the change.
-        lower_to: Reset all watermarks to this height instead of changing the members.
-        allow_no_effect: Return a plan that changes nothing instead of refusing it.
-    """
+    """Compute the effect of a membership change without approving it."""
 
     members: list[str] | None = None
+    """The new members, or `+ID` and `!ID` entries that add to and remove from the current members. Defaults to the
+    current members plus every replica in the peer list that has never been removed."""
     identities: dict[str, str] | None = None
+    """Hex-encoded identities entered by the operator, by replica ID."""
     threshold: int | None = None
+    """The number of guards that must accept a vote after the change."""
     lower_to: int | None = None
+    """Reset all watermarks to this height instead of changing the members."""
     allow_no_effect: bool = field(name="may_be_done", default=False)
+    """Return a plan that changes nothing instead of refusing it."""
 
 
 class ApproveChange(Request[Progress], tag="change", frozen=True, kw_only=True):

@@ -8,26 +8,22 @@ from cmkms.core.votes.hrs import HRS
 
 
 class Inquiry(Struct, frozen=True, kw_only=True):
-    """The state of the filters while a guard is unverified. Times are monotonic, and None means that there is none yet.
-
-    Attributes:
-        positions: Each sentry's latest `VoteObservation.position`.
-        shown_vote: The latest vote by this key that a node has shown.
-        first_requested_at: When each of the most recent heights was first requested.
-        timed_out_sentries: The sentries for which a vote's wait has expired. Later heights do not wait for them.
-        confirmed_height: The last height that an operator has confirmed, even if the node was lost since. It counts
-            as the next height.
-        skipped: The height that the guard gave up, so that it can sign the next one.
-        height_to_confirm: What an operator would have to confirm, if a vote was held or refused for lack of proof.
-    """
+    """The state of the filters while a guard is unverified. Times are monotonic, or None if there is none yet."""
 
     positions: ByNode[tuple[int, int] | None] = ()
+    """Each sentry's latest `VoteObservation.position`."""
     shown_vote: HRS | None = None
+    """The latest vote by this key that a node has shown."""
     first_requested_at: tuple[tuple[int, float], ...] = ()
+    """When each of the most recent heights was first requested."""
     timed_out_sentries: frozenset[str] = frozenset()
+    """The sentries for which a vote's wait has expired. Later heights do not wait for them."""
     confirmed_height: int | None = None
+    """The last height that an operator has confirmed, even if the node was lost since. It counts as the next height."""
     skipped: int | None = None
+    """The height that the guard gave up, so that it can sign the next one."""
     height_to_confirm: int | None = None
+    """What an operator would have to confirm, if a vote was held or refused for lack of proof."""
 
     def interrupted(self) -> Inquiry:
         """Return the inquiry after an interruption. It keeps any vote that was shown, since that stays signed."""

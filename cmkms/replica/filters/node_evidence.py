@@ -21,21 +21,18 @@ _NOT_BEGUN: Final = CrossCheckedWatch(block_watch.NOT_BEGUN)
 
 
 class NodeEvidence(Struct, frozen=True, kw_only=True):
-    """The new blocks and the confirmation that the filters accept. Times are monotonic.
-
-    Attributes:
-        since: The time of the latest interruption or reconnection.
-        has_node: False while no replica is connected to a node. No block counts until one is.
-        current: The watch that began at `since`. If another signer has had the key, only `node_reported` begins it.
-        earlier: A watch that began before that, and that only reconnections have interrupted.
-        confirmed: The height from which an operator has confirmed that nothing was signed, or None.
-    """
+    """The new blocks and the confirmation that the filters accept. Times are monotonic."""
 
     since: float
+    """The time of the latest interruption or reconnection."""
     has_node: bool = False
+    """False while no replica is connected to a node. No block counts until one is."""
     current: CrossCheckedWatch = _NOT_BEGUN
+    """The watch that began at `since`. If another signer has had the key, only `node_reported` begins it."""
     earlier: CrossCheckedWatch = _NOT_BEGUN
+    """A watch that began before that, and that only reconnections have interrupted."""
     confirmed: int | None = None
+    """The height from which an operator has confirmed that nothing was signed, or None."""
 
     def is_confirmed(self, height: int) -> bool:
         return self.confirmed is not None and self.confirmed <= height

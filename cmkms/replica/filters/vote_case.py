@@ -19,24 +19,21 @@ _OWN_TIP_SECONDS: Final = 0.25
 
 
 class LocalKnowledge(Struct, frozen=True):
-    """What a replica knows about a key, whether or not its guard is verified.
-
-    Attributes:
-        endpoints: The names of the nodes in `rpc`.
-        identifying: See `ReplicaView`.
-        nodes: Each node's latest blocks. Only `is_own` and `needs_key` outlast an interruption.
-        reached: The highest HRS that the other guards have accepted, or None if too few of them can tell.
-        reset: The last watermark reset, or None if there is no record of one.
-        is_freshly_reset: Whether the watermark is still where that reset put it.
-    """
+    """What a replica knows about a key, whether or not its guard is verified."""
 
     record: GuardRecord
     endpoints: tuple[str, ...]
+    """The names of the nodes in `rpc`."""
     identifying: frozenset[str]
+    """See `ReplicaView`."""
     nodes: ByNode[ChainObservation]
+    """Each node's latest blocks. Only `is_own` and `needs_key` outlast an interruption."""
     reached: HRS | None
+    """The highest HRS that the other guards have accepted, or None if too few of them can tell."""
     reset: WatermarkReset | None
+    """The last watermark reset, or None if there is no record of one."""
     is_freshly_reset: bool
+    """Whether the watermark is still where that reset put it."""
     signs_without_proof: bool
 
 

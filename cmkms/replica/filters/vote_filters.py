@@ -46,37 +46,31 @@ _REPORT_SECONDS: Final = 3.0
 
 
 class ReplicaView(Struct, frozen=True):
-    """A snapshot of what the filters need to know about their replica.
-
-    Attributes:
-        endpoints: The names of the nodes in `rpc`.
-        identifying: The endpoints that respond, and may yet prove to be the validator's own node or to need the key.
-        reset: The most recent watermark reset, or None if the home has no record of one.
-    """
+    """A snapshot of what the filters need to know about their replica."""
 
     roster: Roster | None
     peers: tuple[ObservedGuard, ...]
     endpoints: tuple[str, ...]
+    """The names of the nodes in `rpc`."""
     identifying: frozenset[str]
+    """The endpoints that respond, and may yet prove to be the validator's own node or to need the key."""
     reset: WatermarkReset | None
+    """The most recent watermark reset, or None if the home has no record of one."""
     signs_without_proof: bool
 
 
 class FilterHost(Struct, frozen=True):
-    """All that the filters can do. They get no mutable object, so they cannot change what the proof rule reads.
-
-    Attributes:
-        clock: The guard's monotonic clock.
-        ask_nodes: Queries the nodes immediately for this key's signatures at a height.
-        status_changed: Sends the guard's status to the other replicas.
-        decided: Reports that an unverified guard has accepted or skipped a height.
-    """
+    """All that the filters can do. They get no mutable object, so they cannot change what the proof rule reads."""
 
     clock: Callable[[], float]
+    """The guard's monotonic clock."""
     view: Callable[[], ReplicaView]
     ask_nodes: Callable[[int], None]
+    """Queries the nodes immediately for this key's signatures at a height."""
     status_changed: Callable[[], None]
+    """Sends the guard's status to the other replicas."""
     decided: Callable[[Ruling], None]
+    """Reports that an unverified guard has accepted or skipped a height."""
 
 
 class VoteFilters:

@@ -10,15 +10,12 @@ from cmkms.core.guard.observation import ChainObservation
 
 
 class WatermarkReset(Struct, frozen=True):
-    """The time of a watermark reset.
-
-    Attributes:
-        at: The Unix time, rounded down to a whole second.
-        is_exact: False if the time was not recorded. `at` is then only an upper bound, such as that of a later vote.
-    """
+    """The time of a watermark reset."""
 
     at: int
+    """The Unix time, rounded down to a whole second."""
     is_exact: bool = True
+    """False if the time was not recorded. `at` is then only an upper bound, such as that of a later vote."""
 
     def is_after(self, timestamp: float | None) -> bool:
         """Return True if the reset came after `timestamp`, or within the same second.

@@ -453,12 +453,7 @@ def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof
 
 
 class GuardReport(Struct, frozen=True):
-    """The result of inspecting a guard.
-
-    Attributes:
-        problems: Empty if the guard would open and accept votes.
-        members: The IDs of its roster's members in order, if the marker lists them.
-    """
+    """The result of inspecting a guard."""
 
     key_id: KeyId
     path: Path
@@ -466,7 +461,9 @@ class GuardReport(Struct, frozen=True):
     disabled: DisabledReason | None
     damage: tuple[str, ...]
     problems: tuple[Problem, ...]
+    """Empty if the guard would open and accept votes."""
     members: tuple[str, ...] = ()
+    """The IDs of its roster's members in order, if the marker lists them."""
     successors: tuple[str, ...] = ()
     """The current members, if this replica has been removed."""
 

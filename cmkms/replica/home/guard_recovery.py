@@ -64,17 +64,14 @@ from cmkms.replica.home.offline_host import OFFLINE, OfflineMarker
 
 
 class WatermarkChange(Struct, frozen=True):
-    """The result of an import: the watermark before and after it.
-
-    Attributes:
-        sealed: Whether the HRS `after` is blocked, because the guard holds no vote there.
-        moved: Whether the import changed the watermark.
-    """
+    """The result of an import: the watermark before and after it."""
 
     before: HRS
     after: HRS
     sealed: bool
+    """Whether the HRS `after` is blocked, because the guard holds no vote there."""
     moved: bool
+    """Whether the import changed the watermark."""
 
 
 def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
@@ -315,23 +312,20 @@ def _refuse_if_busy(files: GuardFiles, disk: Disk) -> None:
 
 
 class Replacement(Struct, frozen=True):
-    """The plan for `replace_guard`.
-
-    Attributes:
-        source: The state file or the height that the operator gave as the starting point.
-        readable: The old guard's record, if it can still be read.
-        seal: The HRS at or below which the new guard never signs.
-        origin: A description of `source`, for messages.
-        lowers: Whether `seal` may be below the last signature, because a testnet was reset with the same chain ID.
-        state: The contents of the state file, or None if `source` is a height.
-    """
+    """The plan for `replace_guard`."""
 
     source: Path | int
+    """The state file or the height that the operator gave as the starting point."""
     readable: GuardRecord | None
+    """The old guard's record, if it can still be read."""
     seal: HRS
+    """The HRS at or below which the new guard never signs."""
     origin: str
+    """A description of `source`, for messages."""
     lowers: bool = False
+    """Whether `seal` may be below the last signature, because a testnet was reset with the same chain ID."""
     state: SignState | None = None
+    """The contents of the state file, or None if `source` is a height."""
 
 
 def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = False) -> Replacement:

@@ -70,15 +70,12 @@ class _Position(NamedTuple):
 
 
 class Findings(NamedTuple):
-    """What the chain has shown since the last `OnChainSignatures.recheck`.
-
-    Attributes:
-        unknown_vote: A precommit by this key that the cluster is not known to have issued.
-        is_taken: Whether another signer has conflicted with the cluster often enough for signing to stop.
-    """
+    """What the chain has shown since the last `OnChainSignatures.recheck`."""
 
     unknown_vote: HRS | None = None
+    """A precommit by this key that the cluster is not known to have issued."""
     is_taken: bool = False
+    """Whether another signer has conflicted with the cluster often enough for signing to stop."""
 
 
 _NOTHING: Final = Findings()

@@ -88,39 +88,36 @@ _CHANGING: Final = "a membership change is in progress"
 
 
 class KeyContext(Struct, frozen=True, kw_only=True):
-    """State and collaborators shared by all of a replica's keys.
-
-    Attributes:
-        info: The replica's identity and peer list.
-        ports: The replica's I/O.
-        send: Sends a message to a peer.
-        sign: Signs a statement with the identity key.
-        others: The connected peers.
-        first_rpc: The first request ID, chosen at random for each process.
-        announce: Broadcasts the status of all local guards.
-        announce_lost_node: Broadcasts the state of the nodes.
-        announce_node_list: Broadcasts their addresses and IDs.
-        on_roster: Called with a key's chain when the key gets a new roster.
-        on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
-        keys_of: Returns the open keys of a chain.
-        ballots: Limits the number of keys whose membership changes at once.
-        guard_index: Used to find a chain's existing guards when a new one is created.
-    """
+    """State and collaborators shared by all of a replica's keys."""
 
     info: ReplicaInfo
+    """The replica's identity and peer list."""
     ports: Ports
+    """The replica's I/O."""
     send: Send
+    """Sends a message to a peer."""
     sign: Sign
+    """Signs a statement with the identity key."""
     others: OtherReplicas
+    """The connected peers."""
     first_rpc: int
+    """The first request ID, chosen at random for each process."""
     announce: Callable[[], None]
+    """Broadcasts the status of all local guards."""
     announce_lost_node: Callable[[], None]
+    """Broadcasts the state of the nodes."""
     announce_node_list: Callable[[], None]
+    """Broadcasts their addresses and IDs."""
     on_roster: Callable[[ChainId], None]
+    """Called with a key's chain when the key gets a new roster."""
     on_disabled: Callable[[KeyId, str, bool], None]
+    """Called when a guard is disabled, with the key ID, the reason and whether the disk failed."""
     keys_of: Callable[[ChainId], Iterable[OpenKey]]
+    """Returns the open keys of a chain."""
     ballots: BallotLimit
+    """Limits the number of keys whose membership changes at once."""
     guard_index: GuardIndex = field(default_factory=GuardIndex)
+    """Used to find a chain's existing guards when a new one is created."""
 
 
 def open_key(loaded: LoadedKey, context: KeyContext, sharing: Sharing | None, *, never_signed: bool) -> OpenKey:

@@ -27,23 +27,20 @@ class Membership:
 
 @dataclass(slots=True)
 class Announcement:
-    """The information that a replica reports about its guard in addition to the guard's record.
-
-    Attributes:
-        initial: The initial watermark, if this replica's operator has set one.
-        proposed_digest: The digest of the activation that this replica proposes, or empty.
-        later_signature: A later signature found in the home directory that the guard does not have.
-        has_unused_state: Whether the home has a state file at height 0.
-        refused: Why the state file keeps the guard out of the activation.
-        unapplied_state: Why the active guard has not applied the state file in its home.
-    """
+    """The information that a replica reports about its guard in addition to the guard's record."""
 
     initial: InitialWatermark = UNKNOWN
+    """The initial watermark, if this replica's operator has set one."""
     proposed_digest: bytes = b""
+    """The digest of the activation that this replica proposes, or empty."""
     later_signature: InitialWatermark = UNKNOWN
+    """A later signature found in the home directory that the guard does not have."""
     has_unused_state: bool = False
+    """Whether the home has a state file at height 0."""
     refused: Problem | None = None
+    """Why the state file keeps the guard out of the activation."""
     unapplied_state: Problem | None = None
+    """Why the active guard has not applied the state file in its home."""
 
 
 class GuardSet:

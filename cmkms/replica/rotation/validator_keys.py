@@ -21,24 +21,21 @@ Each has its own guards, so a malicious peer must not add keys endlessly.
 
 
 class ValidatorKeys:
-    """A point-in-time view of one chain's keys.
-
-    Attributes:
-        served: The keys that this replica has loaded, oldest first.
-        last_vote_heights: The `last_vote` of each served key.
-        states: The state of every key that this replica has had for the chain, oldest first.
-        in_use: The current signing key.
-        stale: Pending keys that a membership change has invalidated, but that are not yet stored as discarded.
-    """
+    """A point-in-time view of one chain's keys."""
 
     def __init__(self, served: Sequence[OpenKey], stored: Mapping[KeyId, RotatedKey]) -> None:
         self._stored = stored
         self.chain: Final = served[0].chain_id
         self.served: Final = {key.key_id: key for key in served}
+        """The keys that this replica has loaded, oldest first."""
         self.last_vote_heights: Final = {key_id: last_vote(key) for key_id, key in self.served.items()}
+        """The `last_vote` of each served key."""
         self.states: Final = key_states(self.chain, self.last_vote_heights, stored)
+        """The state of every key that this replica has had for the chain, oldest first."""
         self.in_use: Final = self.served[key_in_use(self.last_vote_heights, self.states)]
+        """The current signing key."""
         self.stale: Final = [key_id for key_id in self.in_state(KeyState.PENDING) if self._has_other_members(key_id)]
+        """Pending keys that a membership change has invalidated, but that are not yet stored as discarded."""
         for key_id in self.stale:
             self.states[key_id] = KeyState.DISCARDED
 

@@ -44,17 +44,14 @@ def open_shares(home: Home, operator: str, passphrase: str, group: Group = G2) -
 
 
 class Recovery(NamedTuple):
-    """The outcome of `recover_shares`.
-
-    Attributes:
-        homes: The new home directories, by key server ID.
-        unused_keys: The recovery keys that decrypted no share.
-        missing_shares: How many more shares these homes and the survivor need to reach the threshold.
-    """
+    """The outcome of `recover_shares`."""
 
     homes: dict[str, Path]
+    """The new home directories, by key server ID."""
     unused_keys: list[Path]
+    """The recovery keys that decrypted no share."""
     missing_shares: int
+    """How many more shares these homes and the survivor need to reach the threshold."""
 
 
 def recover_shares(

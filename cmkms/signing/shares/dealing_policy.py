@@ -67,27 +67,24 @@ Once it is reached, run `cmkms shares renew` on this replica, restart it, or rem
 
 
 class SharingPorts(Struct, frozen=True):
-    """The dependencies that the process provides for managing one key's shares.
-
-    Attributes:
-        send: Sends a message to one replica.
-        clock: Returns monotonic time in seconds.
-        wall: Returns Unix time.
-        random: Returns the given number of cryptographically secure random bytes.
-        log: The logger.
-        save_peers: Stores these IDs as this host's peer list. Raises `CmkmsError` on failure.
-        on_key: Called when the public key becomes known, with True if this process has just helped to generate it.
-        on_dealt: Called with a human-readable description of each session in which this replica deals.
-    """
+    """The dependencies that the process provides for managing one key's shares."""
 
     send: Callable[[str, bytes], object]
+    """Sends a message to one replica."""
     clock: Callable[[], float]
+    """Returns monotonic time in seconds."""
     wall: Callable[[], float]
+    """Returns Unix time."""
     random: Callable[[int], bytes]
+    """Returns the given number of cryptographically secure random bytes."""
     log: Log
+    """The logger."""
     save_peers: Callable[[tuple[str, ...]], None]
+    """Stores these IDs as this host's peer list. Raises `CmkmsError` on failure."""
     on_key: Callable[[bool], None]
+    """Called when the public key becomes known, with True if this process has just helped to generate it."""
     on_dealt: Callable[[str], None]
+    """Called with a human-readable description of each session in which this replica deals."""
 
 
 class DealingPolicy:

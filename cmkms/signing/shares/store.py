@@ -37,17 +37,14 @@ _ENCRYPTED: Final = b'{"form"'
 
 
 class KeyMarker(Struct, frozen=True):
-    """Marks a key as being split into shares.
-
-    Attributes:
-        key: The public key, or empty until it has been generated.
-        threshold: The threshold that an operator has set for future epochs, or 0 for the default.
-        why: The operator's reason for that threshold.
-    """
+    """Marks a key as being split into shares."""
 
     key: bytes = b""
+    """The public key, or empty until it has been generated."""
     threshold: int = 0
+    """The threshold that an operator has set for future epochs, or 0 for the default."""
     why: str = ""
+    """The operator's reason for that threshold."""
 
 
 def read_key_marker(home: Home, key_id: KeyId) -> KeyMarker | None:

@@ -33,12 +33,7 @@ exec cometbft start --home /data --proxy_app kvstore --rpc.laddr tcp://0.0.0.0:2
 
 
 class Network:
-    """A running chain whose validator signs with its own key file.
-
-    Attributes:
-        hosts: The Kubernetes node of each StatefulSet. The sentries share one, which the tests never drain.
-        validators: The StatefulSets of the validator's nodes.
-    """
+    """A running chain whose validator signs with its own key file."""
 
     def __init__(self, cluster: Cluster, directory: Path) -> None:
         self._cluster = cluster
@@ -46,7 +41,9 @@ class Network:
             cluster.run("kubectl get nodes -o 'jsonpath={.items[*].metadata.name}'").split()
         )
         self.hosts = {"validator": second, "sentry": last, "sentry-2": last, "validator-2": third}
+        """The Kubernetes node of each StatefulSet. The sentries share one, which the tests never drain."""
         self.validators = ["validator"]
+        """The StatefulSets of the validator's nodes."""
 
         cometbft = binary_or_skip(COMETBFT_0_38)
         subprocess.run([cometbft, "testnet", "--v", "3", "--n", "1", "--o", directory], check=True, capture_output=True)

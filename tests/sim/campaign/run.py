@@ -50,29 +50,26 @@ _TURNS = {
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of running one seed.
-
-    Attributes:
-        violations: The invariants that were violated, if any.
-        signed: The number of HRS values signed.
-        simulated: The simulated time in seconds.
-        seen: Counts of the events that a campaign should cover.
-        strain: The slowest response from a stable majority, as a fraction of its deadline.
-        digest: A hash of the trace, which is the same for identical runs.
-    """
+    """The result of running one seed."""
 
     seed: int
     violations: list[str] = field(default_factory=list)
+    """The invariants that were violated, if any."""
     signed: int = 0
+    """The number of HRS values signed."""
     story: list[str] = field(default_factory=list)
     requests: int = 0
     answers: int = 0
     refused: int = 0
     simulated: float = 0.0
+    """The simulated time in seconds."""
     faults: dict[str, int] = field(default_factory=dict)
     seen: dict[str, int] = field(default_factory=dict)
+    """Counts of the events that a campaign should cover."""
     strain: float = 0.0
+    """The slowest response from a stable majority, as a fraction of its deadline."""
     digest: str = ""
+    """A hash of the trace, which is the same for identical runs."""
 
 
 def run_seed(

@@ -36,19 +36,15 @@ _KEPT = 40
 
 @dataclass
 class Chain:
-    """The chain state shared by a validator's nodes.
-
-    Attributes:
-        place: The HRS to request next.
-        said: The most recent requests from all nodes.
-        jumps: Whether a gap between requested heights means that the chain advanced without this key. If False, running
-            guards are moved across the gap as if they had been connected throughout, so that tests can choose heights
-            freely.
-    """
+    """The chain state shared by a validator's nodes."""
 
     place: HRS = field(default_factory=lambda: HRS(1, 0, Step.PROPOSE))
+    """The HRS to request next."""
     said: deque[SignRequest] = field(default_factory=lambda: deque(maxlen=_KEPT))
+    """The most recent requests from all nodes."""
     jumps: bool = False
+    """Whether a gap between requested heights means that the chain advanced without this key. If False, running guards
+    are moved across the gap as if they had been connected throughout, so that tests can choose heights freely."""
 
     def restart_pending(self, at):
         """Restart the chain at `at` and forget earlier requests."""
@@ -139,15 +135,7 @@ class _Call:
 
 @dataclass
 class ValidatorNode:
-    """A simulated node that requests signatures from the cluster.
-
-    Attributes:
-        told: The judge that checks its requests and responses.
-        strange: The probability of sending a faulty request.
-        patience: The response timeout in seconds.
-        unreachable: The replicas that it is partitioned from.
-        busy: Whether it sends the next request automatically.
-    """
+    """A simulated node that requests signatures from the cluster."""
 
     name: str
     hosts: dict[str, Host]
@@ -155,12 +143,17 @@ class ValidatorNode:
     random: Random
     chain: Chain
     told: Judge
+    """The judge that checks its requests and responses."""
     pace: float = 0.05
     strange: float = 0.1
+    """The probability of sending a faulty request."""
     patience: float = READ_SECONDS
+    """The response timeout in seconds."""
     connected: str = ""
     unreachable: set[str] = field(default_factory=set)
+    """The replicas that it is partitioned from."""
     busy: bool = False
+    """Whether it sends the next request automatically."""
     asked: list[Asked] = field(default_factory=list)
     hung_up: int = 0
     _process: Process | None = None

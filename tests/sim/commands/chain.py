@@ -25,16 +25,11 @@ class Block(NamedTuple):
 
 
 class Chain:
-    """A chain from its genesis on.
-
-    Attributes:
-        source: What `rpc` lists: "sentry", "own" for the validator's node, or "none".
-        endpoint: The state of that endpoint: "up", "down" or "stuck".
-        gossiped: The key's votes that have reached the sentry.
-    """
+    """A chain from its genesis on."""
 
     def __init__(self, source, wall, *, needs_key):
         self.source = source
+        """What `rpc` lists: "sentry", "own" for the validator's node, or "none"."""
         self.needs_key = needs_key
         self._wall = wall
         self.restart()
@@ -43,7 +38,9 @@ class Chain:
         self.blocks = [Block(self._wall(), 0)]
         self.round = 0
         self.gossiped = set()
+        """The key's votes that have reached the sentry."""
         self.endpoint = "up"
+        """The state of the endpoint in `rpc`: "up", "down" or "stuck"."""
         self._stuck_at = 0
 
     @property

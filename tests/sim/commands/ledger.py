@@ -44,19 +44,16 @@ class Vote(NamedTuple):
 
 @dataclass
 class Signature:
-    """A signed vote.
-
-    Attributes:
-        step: The number of the step in which it was first signed.
-        is_unrecorded: Whether a guard may lack it, because another signer made it or a guard has lost it.
-        is_excused: Whether a conflict with it falls under the exception `no-new-block`.
-    """
+    """A signed vote."""
 
     vote: Vote
     signer: str
     step: int
+    """The number of the step in which it was first signed."""
     is_unrecorded: bool
+    """Whether a guard may lack it, because another signer made it or a guard has lost it."""
     is_excused: bool = False
+    """Whether a conflict with it falls under the exception `no-new-block`."""
 
 
 class Ledger:

@@ -15,17 +15,14 @@ from tests.sim.commands.validator import Deployment, Validator
 
 
 class Outcome(NamedTuple):
-    """The result of a plan. If it has failed, `plan` ends with the step that failed.
-
-    Attributes:
-        kind: The kind of failure, or an empty string if there was none.
-        log: The commands, their output, the node's requests and the replicas' logs.
-    """
+    """The result of a plan. If it has failed, `plan` ends with the step that failed."""
 
     plan: Plan
     kind: str
+    """The kind of failure, or an empty string if there was none."""
     detail: str
     log: list[str]
+    """The commands, their output, the node's requests and the replicas' logs."""
 
     def __str__(self):
         deployment, seed, steps = self.plan

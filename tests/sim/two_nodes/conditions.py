@@ -40,27 +40,24 @@ class Onset(NamedTuple):
 
 
 class Conditions(NamedTuple):
-    """A chain, and the validator's setup on it.
-
-    Attributes:
-        needs_key: Whether the validator has a third of the voting power, so that no round ends without its votes.
-        is_spare_quicker: Whether the node that becomes faulty hears from its peers before the healthy one does.
-        threshold: The key share threshold, or 0 if each replica has the whole key.
-        store_seconds: How long a key store takes for a signature, or None if the key is in memory.
-        loses_leader: Whether the leader is killed and restarted while the fault lasts.
-        fault_seconds: How long the fault is observed, if no round fails meanwhile.
-        onset: The circumstances in which the fault begins, or None to leave them to chance.
-    """
+    """A chain, and the validator's setup on it."""
 
     block_seconds: float = 2.0
     needs_key: bool = False
+    """Whether the validator has a third of the voting power, so that no round ends without its votes."""
     is_spare_quicker: bool = True
+    """Whether the node that becomes faulty hears from its peers before the healthy one does."""
     has_extensions: bool = True
     threshold: int = 0
+    """The key share threshold, or 0 if each replica has the whole key."""
     store_seconds: float | None = None
+    """How long a key store takes for a signature, or None if the key is in memory."""
     loses_leader: bool = False
+    """Whether the leader is killed and restarted while the fault lasts."""
     fault_seconds: float = 24.0
+    """How long the fault is observed, if no round fails meanwhile."""
     onset: Onset | None = None
+    """The circumstances in which the fault begins, or None to leave them to chance."""
     seed: int = 1
 
     def __str__(self):

@@ -27,14 +27,7 @@ class Exchange(NamedTuple):
 
 
 class Node:
-    """A node behind its relay. It is healthy until a fault changes its attributes or its script.
-
-    Attributes:
-        delay: How many seconds after the other validators it learns of each step of a round.
-        has_mishaps: Whether it is the node that now and then receives a proposal too late.
-        extension: What its application adds to a precommit for a block.
-        height_offset: How far its heights are above the chain's. The chain ignores such votes.
-    """
+    """A node behind its relay. It is healthy until a fault changes its attributes or its script."""
 
     def __init__(self, cluster, chain, relay, *, delay, has_mishaps):
         self.events = cluster.events
@@ -42,10 +35,14 @@ class Node:
         self.chain = chain
         self.relay = relay
         self.delay = delay
+        """How many seconds after the other validators it learns of each step of a round."""
         self.has_mishaps = has_mishaps
+        """Whether it is the node that now and then receives a proposal too late."""
         self.extension = f"prices from {relay.name}".encode() if chain.conditions.has_extensions else b""
+        """What its application adds to a precommit for a block."""
         self.chain_id = CHAIN
         self.height_offset = 0
+        """How far its heights are above the chain's. The chain ignores such votes."""
         self.rejects_blocks = False
         self.votes_early = False
         self.has_peers = True

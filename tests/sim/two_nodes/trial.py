@@ -19,21 +19,18 @@ _PATIENCE = 3
 
 
 class Trial(NamedTuple):
-    """The record of one run, from the fault height on.
-
-    Attributes:
-        commits: The commits of the compared heights. Some are absent if the chain has halted.
-        scrapes: Their times count from the beginning of the fault.
-        exchanges: The healthy node's requests.
-        dropouts: The heights at which the spare requested no precommit, although it was active at the previous one.
-        leader_lost_at: The chain's height when the leader was killed, or None if it was not.
-    """
+    """The record of one run, from the fault height on."""
 
     commits: dict[int, Commit]
+    """The commits of the compared heights. Some are absent if the chain has halted."""
     scrapes: list[Scrape]
+    """Their times count from the beginning of the fault."""
     exchanges: list[Exchange]
+    """The healthy node's requests."""
     dropouts: set[int]
+    """The heights at which the spare requested no precommit, although it was active at the previous one."""
     leader_lost_at: int | None
+    """The chain's height when the leader was killed, or None if it was not."""
 
     @property
     def named_after(self):

@@ -24,18 +24,15 @@ _RESTART_SECONDS = 2.0
 
 
 class Scrape(NamedTuple):
-    """What the running replicas said while the chain was at `height`.
-
-    Attributes:
-        pages: The critical alerts that were firing.
-        are_votes_missing: Whether that was really so, according to the chain.
-    """
+    """What the running replicas said while the chain was at `height`."""
 
     time: float
     height: int
     verdicts: list[Verdict]
     pages: list[str]
+    """The critical alerts that were firing."""
     are_votes_missing: bool
+    """Whether that was really so, according to the chain."""
 
     def is_named_by_all(self, host):
         """Return True if every replica reports a problem that names the node on this host."""

@@ -36,18 +36,15 @@ MISLED = "misled"
 
 
 class Signature(NamedTuple):
-    """A vote that the key has signed.
-
-    Attributes:
-        signer: The ID of the roster that signed it, `UNANNOUNCED` or `ANNOUNCED`.
-        was_split: Whether two memberships could sign at the time (`World.is_split`).
-        facts: Pairs of a host's index and something that has happened to it while it lacked this vote.
-    """
+    """A vote that the key has signed."""
 
     hrs: HRS
     signer: object
+    """The ID of the roster that signed it, `UNANNOUNCED` or `ANNOUNCED`."""
     was_split: bool = False
+    """Whether two memberships could sign at the time (`World.is_split`)."""
     facts: frozenset = frozenset()
+    """Pairs of a host's index and something that has happened to it while it lacked this vote."""
 
     def befell(self, group, *facts):
         return any(index in group and fact in facts for index, fact in self.facts)

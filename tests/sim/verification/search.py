@@ -67,24 +67,21 @@ class Effort(NamedTuple):
 
 
 class Setup(NamedTuple):
-    """A deployment, and how it is searched.
-
-    Attributes:
-        relayed: The endpoints that report through the relay, without being in `rpc`.
-        families: The events of the exhaustive search. Walks use all events.
-        walks: The number of walks in CI.
-        may_grow: Whether a standalone replica may add two others.
-        has_filters: If False, the guards apply only the proof rule, and nothing is promised on a best-effort basis.
-    """
+    """A deployment, and how it is searched."""
 
     replicas: int
     rpc: tuple
     relayed: tuple = ()
+    """The endpoints that report through the relay, without being in `rpc`."""
     needs_key: bool = False
     families: tuple = tuple(WEIGHTS)
+    """The events of the exhaustive search. Walks use all events."""
     walks: int = 600
+    """The number of walks in CI."""
     may_grow: bool = False
+    """Whether a standalone replica may add two others."""
     has_filters: bool = True
+    """If False, the guards apply only the proof rule, and nothing is promised on a best-effort basis."""
     is_only_validator: bool = False
 
     @property

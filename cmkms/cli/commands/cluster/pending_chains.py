@@ -43,13 +43,6 @@ class PendingChains:
     """The chains to activate: either the named chain or all inactive ones.
 
     A problem with one chain does not delay the others. If there is only one chain, its problem is raised instead.
-
-    Attributes:
-        histories: What the replica knows about each chain.
-        problems: Why each skipped chain was skipped.
-        active_count: The number of chains that are already active.
-        count: The number of chains, including the active and skipped ones.
-        is_single: Whether the command concerns just one chain.
     """
 
     def __init__(
@@ -63,9 +56,13 @@ class PendingChains:
         self._deadline = deadline
         self._stall_seconds = stall_seconds
         self.count = len(configured)
+        """The number of chains, including the active and skipped ones."""
         self.is_single = len(configured) == 1
+        """Whether the command concerns just one chain."""
         self.histories: dict[KeyId, KeyHistory] = {}
+        """What the replica knows about each chain."""
         self.problems: Final[dict[KeyId, str]] = {}
+        """Why each skipped chain was skipped."""
         for chain in deadline.each_chain([*configured], "checking"):
             try:
                 history = ask_history(self._replica, chain)
@@ -77,6 +74,7 @@ class PendingChains:
                 # The replica responds with the key ID, which may have a suffix that the status omits.
                 self.histories[history.key_id] = history
         self.active_count = sum(history.is_active for history in self.histories.values())
+        """The number of chains that are already active."""
         if not self.is_single:
             # Of several chains, only the inactive ones are activated, which may leave just one.
             self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}

@@ -131,14 +131,7 @@ class TmkmsProgram(_Program):
 
 
 class Node(_Program):
-    """A node that asks for one vote at a time, and stands still until it has the response.
-
-    Attributes:
-        height: Its latest block.
-        is_remote: Whether it listens for a signer.
-        connection: The signer that it has accepted, if any.
-        is_restored: Whether it will ask for a nil vote at its old height before it catches up.
-    """
+    """A node that asks for one vote at a time, and stands still until it has the response."""
 
     def __init__(self, machine, name, home, *, has_own_key):
         super().__init__(machine, name)
@@ -152,8 +145,15 @@ class Node(_Program):
         write(self.state_file, _UNUSED_STATE)
         write(self._lock_file, "")
         self.height = 0
-        self.is_restored = self.is_remote = self.is_syncing = self._is_up = False
-        self.connection = self._pending = None
+        """Its latest block."""
+        self.is_restored = False
+        """Whether it will ask for a nil vote at its old height before it catches up."""
+        self.is_remote = False
+        """Whether it listens for a signer."""
+        self.connection = None
+        """The signer that it has accepted, if any."""
+        self.is_syncing = self._is_up = False
+        self._pending = None
         self._refused = set()
 
     @property

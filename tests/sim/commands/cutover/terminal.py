@@ -27,22 +27,19 @@ class _Abandoned(BaseException):
 
 
 class Terminal:
-    """One command.
-
-    Attributes:
-        code: Its exit code, once it has one.
-        is_over: Whether it has exited or was killed.
-        after_step: The action that follows each of its durable steps, by the step's number.
-        locks: The descriptors on which it holds a lock.
-    """
+    """One command."""
 
     def __init__(self, shell, words):
         self.words = words
         self.output = io.StringIO()
         self.code = None
+        """Its exit code, once it has one."""
         self.is_over = False
+        """Whether it has exited or was killed."""
         self.after_step = {}
+        """The action that follows each of its durable steps, by the step's number."""
         self.locks = set()
+        """The descriptors on which it holds a lock."""
         self._shell = shell
         self._step_count = 0
         self._signal = None
