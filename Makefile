@@ -1,4 +1,4 @@
-# Run `make` to list the tasks. Only install and test-all change the system; the others use $(VENV).
+# Run `make` to list the main tasks. Only install and test-all change the system; the others use $(VENV).
 # There are two stamp files: the demo needs only the runtime dependencies, and developers get the rest on top.
 
 VENV ?= .venv
@@ -27,31 +27,9 @@ JOBS ?= $(shell expr 2 \* $$(nproc))
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
 FAULT_SUITES := tests/process/drills/released tests/process/faults tests/process/matrix tests/sim
-# The slowest files of the other suites run with those, which keeps `make test` well within its three minutes.
-SLOW_FILES := \
-	tests/process/acceptance/test_demo.py \
-	tests/process/acceptance/test_growing.py \
-	tests/process/acceptance/test_hand_back.py \
-	tests/process/acceptance/test_upgrade.py \
-	tests/process/secrets/test_backup.py \
-	tests/process/secrets/test_dev_server.py \
-	tests/process/secrets/test_existing_key.py \
-	tests/process/secrets/test_migration.py \
-	tests/process/secrets/test_review.py \
-	tests/repo/structure/test_exclusive.py \
-	tests/repo/structure/test_fail_on_skip.py \
-	tests/unit/cli/test_container_commands.py \
-	tests/unit/cli/test_doctor.py \
-	tests/unit/cli/test_environments.py \
-	tests/unit/cli/test_gallery.py \
-	tests/unit/cli/test_key_stores.py \
-	tests/unit/cli/test_local_problems.py \
-	tests/unit/http/test_prometheus.py \
-	tests/unit/nodes/test_load_balancer.py \
-	tests/unit/nodes/test_rpc_observer.py \
-	tests/unit/secrets/test_client.py \
-	tests/unit/secrets/test_predicted_access.py \
-	tests/unit/secrets/test_publications.py
+# The other suites' slowest files run with those, which keeps `make test` well within its three minutes. They are found by
+# their marker's text, because `pytest -m` would make every worker import the files that it then leaves out.
+HEAVY_FILES = $(sort $(shell grep -rl --include='test_*.py' '^pytestmark = .*pytest\.mark\.heavy' tests))
 
 # Pass SEED, SEEDS, REPLICAS, SECONDS, WITHOUT and OUT to `make sim` as options. Use SIM_ARGS for others, such as --shrink.
 SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(REPLICAS),--replicas $(REPLICAS)) \
@@ -61,170 +39,72 @@ SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(
 .DELETE_ON_ERROR:
 .SUFFIXES:
 
-##@ Installation
+##@ To use cmkms
+
+.PHONY: demo
+demo: $(RUNTIME) ## to try it: three replicas sign through a crash and a shutdown (DEMO_ARGS=--build-node uses a real node)
+	@$(BIN)/python -m demo $(DEMO_ARGS)
 
 # This does not use $(VENV), in which `sudo make install` would leave files that belong to root.
 .PHONY: install
-install: ## install the current commit in /opt/cmkms or, without root, in ~/.local/cmkms (INSTALL_ARGS go to install.sh)
+install: ## to run it: installs this commit in /opt/cmkms or, without root, in ~/.local/cmkms
 	@PYTHON="$(PYTHON)" release/install_checkout.sh $(INSTALL_ARGS)
 
-##@ Demos
+##@ After every change
 
-.PHONY: demo
-demo: $(RUNTIME) ## run three replicas for a simulated validator through a crash and a shutdown
-	@$(BIN)/python -m demo $(DEMO_ARGS)
+.PHONY: format
+format: $(DEV) ## formats the code, and applies ruff's automatic fixes
+	$(BIN)/ruff format .
+	$(BIN)/ruff check --fix .
 
-.PHONY: demo-node
-demo-node: $(RUNTIME) ## run the same demo against a real CometBFT node (requires Go)
-	@$(BIN)/python -m demo --build-node $(DEMO_ARGS)
-
-.PHONY: demo-secrets
-demo-secrets: $(DEV) ## serve an application's secrets from key servers while one fails and another joins
-	@$(BIN)/python -m demo.secrets
-
-##@ Tests and benchmarks
-
-.PHONY: venv
-venv: $(DEV) ## install the locked development dependencies into the virtual environment
+# Every check runs even if an earlier one has failed.
+.PHONY: lint
+lint: $(DEV) ## checks the style, types, imports, core size, generated code and playbook
+	@status=0; check() { echo "$$*"; "$$@" || status=1; }; \
+	check $(BIN)/ruff check .; \
+	check $(BIN)/ruff format --check .; \
+	check $(BIN)/mypy; \
+	check $(BIN)/lint-imports; \
+	check $(BIN)/python -m tests.repo.structure.core_size; \
+	check $(BIN)/python proto/regenerate.py --check; \
+	cd configs/ansible && PATH="$(abspath $(BIN)):$$PATH" && check ansible-lint --offline -qq --strict; \
+	exit $$status
 
 .PHONY: test
-test: $(DEV) ## run the unit and acceptance tests (under 3 minutes on two cores)
-	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(SLOW_FILES) tests/deploy/packaging)
+test: $(DEV) ## runs the unit and acceptance tests (under 3 minutes on two cores)
+	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(HEAVY_FILES) tests/deploy/packaging)
+
+##@ After a change to...
 
 .PHONY: test-faults
-test-faults: $(DEV) ## inject faults into real and simulated clusters, and run the slowest unit and acceptance tests
-	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES) $(SLOW_FILES)
-
-.PHONY: test-install
-test-install: $(DEV) ## test the packages, also with the newest and oldest allowed dependencies (requires the package index)
-	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/deploy/packaging
-
-# This does not depend on $(DEV), because the script first checks for root and installs the system packages.
-.PHONY: test-all
-test-all: ## install every tool, run every test, and fail on any skip (requires root, Go and Rust; hours)
-	@tests/all.sh $(BIN)/python $(PARTS)
+test-faults: $(DEV) ## anything in cmkms/: injects faults into real and simulated clusters, and runs the heavy tests
+	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES) $(HEAVY_FILES)
 
 .PHONY: proof
-proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes, a soak (TURN=N runs one slice)
+proof: $(DEV) ## the guard, quorum counting or activation: runs the slow safety tests and a soak (hours)
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
 	$(if $(TURN),,$(BIN)/python -m tests.sim.verification)
 	$(PYTEST) $(AT_ONCE) -m "(slow or realnode) and not proof" $(if $(TURN),--turn $(TURN))
 	$(if $(TURN),,$(PYTEST) -m proof tests/chain/test_soak.py $(if $(SOAK_MINUTES),--soak-minutes $(SOAK_MINUTES)))
 
-.PHONY: drills
-drills: $(DEV) ## run every pair of operator procedures (hours); DRILLS="replace rotate" runs one sequence
-	@$(BIN)/python -m tests.process.drills $(DRILLS)
-
-.PHONY: outages
-outages: $(DEV) ## count the blocks that faults and routine work cost real nodes, and check the budgets (30 minutes; requires Go)
-	@$(BIN)/python -m tests.chain.outages $(OUTAGES)
-
-.PHONY: sim
-sim: $(DEV) ## simulate a cluster in virtual time; SEED=7 traces one run, SEEDS=1-300 summarizes many
-	@$(BIN)/python -m tests.sim.campaign $(SIM_GIVEN) $(SIM_ARGS)
-
 .PHONY: realnode
-realnode: $(DEV) ## test against real CometBFT nodes (requires Go or prebuilt binaries)
+realnode: $(DEV) ## the signer protocol or the relay: tests against real CometBFT nodes (requires Go)
 	$(PYTEST) $(AT_ONCE) -m "realnode and not proof"
 
-.PHONY: test-playbook
-test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 1 to 2 hours)
-	$(PYTEST) -m "" tests/deploy/ansible
+.PHONY: drills
+drills: $(DEV) ## an operator's procedure: runs every pair of them (hours), or one sequence with DRILLS="replace rotate"
+	@$(BIN)/python -m tests.process.drills $(DRILLS)
 
-.PHONY: test-kubernetes
-test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 55 minutes)
-	$(PYTEST) -m "" -p tests.support.fail_on_skip tests/deploy/kubernetes
-
-.PHONY: chains
-chains: $(DEV) ## build and test against Cosmos SDK and gno.land nodes (requires Go; downloads 1.5 GB)
-	$(BIN)/python -m tests.support.binaries minid gnoland
-	$(PYTEST) -m realnode tests/chain/test_cosmos_sdk.py tests/chain/test_chain_upgrades.py tests/chain/test_gno.py \
-		tests/chain/test_node_move.py
-
-.PHONY: bench
-bench: $(DEV) ## measure signing latency, against the reference signer if Go is installed, and startup time
-	$(BIN)/python benchmarks/sign_latency.py $(BENCH_ARGS)
-	$(BIN)/python -m benchmarks.floor
-	$(BIN)/python -m benchmarks.startup
-
-.PHONY: failover
-failover: $(DEV) ## measure how long signing pauses when a replica is killed or stopped
-	$(BIN)/python benchmarks/failover.py $(BENCH_ARGS)
-
-.PHONY: spec
-spec: $(RUNTIME) ## check the formal model with Spin and write docs/design/spec/results.json (several minutes)
-	$(BIN)/python docs/design/spec/check.py $(or $(SPEC_ARGS),--results docs/design/spec/results.json)
-
-##@ Linting
-
-.PHONY: lint
-lint: lint-style lint-format lint-types lint-imports lint-core lint-proto lint-ansible ## run all of the checks below (`make -k` continues after a failure)
-
-.PHONY: lint-style
-lint-style: $(DEV) ## check the code with ruff
-	$(BIN)/ruff check .
-
-.PHONY: lint-format
-lint-format: $(DEV) ## check the formatting with ruff
-	$(BIN)/ruff format --check .
-
-.PHONY: lint-types
-lint-types: $(DEV) ## type-check the package with mypy in strict mode
-	$(BIN)/mypy
-
-.PHONY: lint-imports
-lint-imports: $(DEV) ## check the import contracts between layers
-	$(BIN)/lint-imports
-
-# The import contracts ensure that the core depends on nothing else in the package.
-.PHONY: lint-core
-lint-core: $(RUNTIME) ## limit the number of branches in the safety core, so that it can be read in a day
-	@$(BIN)/python -m tests.repo.structure.core_size
-
-.PHONY: lint-proto
-lint-proto: $(DEV) ## check that the generated protobuf code matches proto/
-	$(BIN)/python proto/regenerate.py --check
-
-.PHONY: lint-ansible
-lint-ansible: $(DEV) ## check the playbook with ansible-lint
-	cd configs/ansible && PATH="$(abspath $(BIN)):$$PATH" ansible-lint --offline -qq --strict
-
-##@ Releases
-
-# An SSH key listed in release/allowed_signers. Defaults to the key that signs commits.
-KEY ?= $(shell git config user.signingkey)
-DIST ?= dist
-
-.PHONY: release
-release: $(DEV) ## build, sign and tag the current commit without pushing (VERSION=0.1.0 KEY=~/.ssh/id_ed25519)
-	@test -n "$(VERSION)" || { echo "specify the version: make release VERSION=0.1.0" >&2; exit 1; }
-	@release/make.sh "$(abspath $(BIN))/python" $(DIST) $(VERSION) "$(KEY)"
-
-.PHONY: results
-results: $(RUNTIME) ## rerun every campaign whose published result is stale; resumable (requires root, Go and Rust; hours)
-	@$(BIN)/python -m release.refresh $(RESULTS); status=$$?; $(BIN)/python docs/figures.py && exit $$status
-
-.PHONY: dist
-dist: $(DEV) ## build the release artifacts twice and compare them, without signing
-	@release/make.sh "$(abspath $(BIN))/python" $(DIST)
-
-##@ Maintenance
-
-.PHONY: format
-format: $(DEV) ## format the code and apply ruff's automatic fixes
-	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
+.PHONY: test-install
+test-install: $(DEV) ## the packaging or a dependency: builds and installs the packages (requires the package index)
+	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/deploy/packaging
 
 .PHONY: docs
-docs: $(RUNTIME) ## generate the reference pages, and copy the published results into their tables
+docs: $(RUNTIME) ## a command, setting, metric, problem or result: regenerates the pages that list them
 	$(BIN)/python docs/commands.py
 	$(BIN)/python docs/troubleshooting.py
 	$(BIN)/python -m docs.tables
 	$(BIN)/python docs/figures.py
-
-.PHONY: snapshot
-snapshot: $(RUNTIME) ## record the output of `cmkms status` in every state, in tests/data/status-screens.md
-	$(BIN)/python -m tests.support.gallery
 
 # One lock covers every supported platform. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.
@@ -233,26 +113,81 @@ LOCK = UV_CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/uv pip compile --quiet --uni
 	--python $(BIN)/python --no-build-isolation --generate-hashes --no-emit-index-url --no-emit-find-links $(LOCK_ARGS)
 
 .PHONY: lock
-lock: ## regenerate requirements/*.txt from pyproject.toml
+lock: ## the dependencies in pyproject.toml: regenerates requirements/*.txt
 	@test -x $(BIN)/uv || $(MAKE) $(DEV)
 	$(LOCK) pyproject.toml --all-extras --group dev -o requirements/dev.txt >/dev/null
 	$(LOCK) pyproject.toml --all-extras -c requirements/dev.txt -o requirements/runtime.txt >/dev/null
 	$(LOCK) --group build -c requirements/dev.txt -o requirements/build.txt >/dev/null
 
-.PHONY: clean
-clean: ## remove caches and build artifacts, but keep the virtual environment
+##@ Before a release
+
+# This does not depend on $(DEV), because the script first checks for root and installs the system packages.
+.PHONY: test-all
+test-all: ## installs every tool, runs every test, and fails on any skip (requires root, Go and Rust; hours)
+	@tests/all.sh $(BIN)/python $(PARTS)
+
+# ------------------------------------------------------------------------- targets that the page on their subject explains
+
+# docs/secrets/README.md
+.PHONY: demo-secrets
+demo-secrets: $(DEV)
+	@$(BIN)/python -m demo.secrets
+
+# docs/design/ARCHITECTURE.md#diagnosis
+.PHONY: snapshot
+snapshot: $(RUNTIME)
+	$(BIN)/python -m tests.support.gallery
+
+# tests/sim/campaign/README.md
+.PHONY: sim
+sim: $(DEV)
+	@$(BIN)/python -m tests.sim.campaign $(SIM_GIVEN) $(SIM_ARGS)
+
+# tests/chain/README.md
+.PHONY: chains
+chains: $(DEV)
+	$(BIN)/python -m tests.support.binaries minid gnoland
+	$(PYTEST) -m realnode tests/chain/test_cosmos_sdk.py tests/chain/test_chain_upgrades.py tests/chain/test_gno.py \
+		tests/chain/test_node_move.py
+
+# docs/design/spec/README.md
+.PHONY: spec
+spec: $(RUNTIME)
+	$(BIN)/python docs/design/spec/check.py $(or $(SPEC_ARGS),--results docs/design/spec/results.json)
+
+# docs/design/proof/README.md
+.PHONY: outages results
+outages: $(DEV)
+	@$(BIN)/python -m tests.chain.outages $(OUTAGES)
+
+results: $(RUNTIME)
+	@$(BIN)/python -m release.refresh $(RESULTS); status=$$?; $(BIN)/python docs/figures.py && exit $$status
+
+# CONTRIBUTING.md#releases
+# KEY is an SSH key listed in release/allowed_signers, and defaults to the key that signs commits.
+KEY ?= $(shell git config user.signingkey)
+DIST ?= dist
+
+.PHONY: dist release
+dist: $(DEV)
+	@release/make.sh "$(abspath $(BIN))/python" $(DIST)
+
+release: $(DEV)
+	@test -n "$(VERSION)" || { echo "specify the version: make release VERSION=0.1.0" >&2; exit 1; }
+	@release/make.sh "$(abspath $(BIN))/python" $(DIST) $(VERSION) "$(KEY)"
+
+# CONTRIBUTING.md#getting-started
+.PHONY: venv clean help
+venv: $(DEV)
+
+clean:
 	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .cache
 	find . -path ./$(VENV) -prune -o -name __pycache__ -type d -exec rm -rf {} +
 
-.PHONY: distclean
-distclean: clean ## remove the virtual environment as well
-	rm -rf $(VENV)
-
-.PHONY: help
-help: ## show this list
+help:
 	@awk 'BEGIN { FS = ":.*## " } \
 		/^##@/ { printf "\n%s\n", substr($$0, 5) } \
-		/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+		/^[a-z-]+:.*## / { printf "  make %-12s  %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # ---------------------------------------------------------------------------------------------- environments
 

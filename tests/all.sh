@@ -6,7 +6,7 @@ exec </dev/null
 
 PARTS=(quick slow playbook exclusive campaigns)
 PLAYBOOK=tests/deploy/ansible
-# These tests need a cluster, so `make test-kubernetes` runs them instead.
+# These tests need a cluster, so they run separately (tests/chain/README.md#kubernetes).
 KUBERNETES=tests/deploy/kubernetes
 
 # Every other test belongs to exactly one of the parts that run pytest.

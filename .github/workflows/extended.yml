@@ -59,4 +59,5 @@ jobs:
           nodes: [{role: control-plane}, {role: worker}, {role: worker}, {role: worker}]
           EOF
           "$kind" load docker-image localhost/cmkms:test localhost/cmkms:previous localhost/node:test
-      - run: CMKMS_TEST_KUBECONFIG="$RUNNER_TEMP/kubeconfig" make test-kubernetes
+      - run: .venv/bin/python -m pytest -m "" -p tests.support.fail_on_skip tests/deploy/kubernetes
+        env: {CMKMS_TEST_KUBECONFIG: "${{ runner.temp }}/kubeconfig"}

@@ -1,6 +1,6 @@
 """Drills of the Ansible playbook: real Ansible, release archives, systemd and CometBFT nodes.
 
-Each drill keeps two cores busy for minutes, so `.ci/extended` runs only the first. `make test-playbook` runs them all.
+Each drill keeps two cores busy for minutes, so `.ci/extended` runs only the first. `make test-all` runs them all.
 """
 
 import base64

@@ -71,7 +71,7 @@ def test_newer_python_is_found_when_python3_is_too_old(tmp_path):
     assert (tmp_path / "venv").exists()
 
 
-GATE = {"venv", "test", "test-faults", "test-install", "--keep-going lint"}
+GATE = {"venv", "test", "test-faults", "test-install", "lint"}
 
 
 def slices(turn):
@@ -99,7 +99,7 @@ def test_only_the_extended_checks_depend_on_the_commit(tmp_path, command, steps)
     ("script", "failing", "name", "steps"),
     [
         ("run", "test", "tests", GATE),
-        ("run", "--keep-going lint", "ruff", GATE),
+        ("run", "lint", "ruff", GATE),
         ("extended", "proof TURN=42", "slow tests, turn 42", slices(42)),
     ],
 )

@@ -15,6 +15,8 @@ import pytest
 from tests.support.binaries import MINID, TMKMS, binary_or_skip
 from tests.support.power.isolation import NOT_HERE
 
+pytestmark = pytest.mark.heavy
+
 ROOT = Path(__file__).resolve().parents[3]
 
 # In seconds. The demo takes five plus the chain's run time, and a short benchmark about 30. The rest is headroom for a

@@ -14,6 +14,8 @@ from tests.support.ports import free_port
 from tests.support.service import PATIENCE
 from tests.support.timeouts import wait_until
 
+pytestmark = pytest.mark.heavy
+
 
 def entry_of(operator):
     """Return the line that admits a home's replica."""

@@ -17,6 +17,8 @@ from tests.support.moving_validator import MovingValidator, moving_validator
 from tests.support.old_signers import CHAIN, HEIGHT, NOBODY, OTHER_KEY, NodeHome, TmkmsHome
 from tests.support.timeouts import wait_until, within
 
+pytestmark = pytest.mark.heavy
+
 
 @pytest.fixture
 def from_node(tmp_path):

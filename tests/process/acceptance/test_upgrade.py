@@ -24,6 +24,8 @@ from tests.support.releases import NOW, PREVIOUS, command_of, fork
 from tests.support.replica_processes import eventually
 from tests.support.timeouts import within
 
+pytestmark = pytest.mark.heavy
+
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
 WITHOUT_PROOF = "--sign-without-proof"

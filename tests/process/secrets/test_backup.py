@@ -12,6 +12,8 @@ from tests.process.secrets.hosts import Hosts
 from tests.support.secrets.operated import APP, CURRENT, public, seed, tables
 from tests.support.timeouts import wait_until, within
 
+pytestmark = pytest.mark.heavy
+
 SERVERS = (1, 2, 3)
 RELEASES = tables([CURRENT])
 

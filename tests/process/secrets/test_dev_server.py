@@ -17,6 +17,8 @@ from cmkms.secrets.environment import read_environment, refuse_references
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until, within
 
+pytestmark = pytest.mark.heavy
+
 CMKMS = [sys.executable, "-m", "cmkms"]
 
 

@@ -13,6 +13,8 @@ from tests.support.key_servers import Operators
 from tests.support.secrets.operated import public
 from tests.support.timeouts import wait_until, within
 
+pytestmark = pytest.mark.heavy
+
 DEVELOPERS = f'[developers]\nshop = "{public("ann")}"\n'
 
 

@@ -22,6 +22,8 @@ from tests.process.secrets.hosts import Hosts
 from tests.support.secrets.operated import public, run, seed
 from tests.support.timeouts import wait_until, within
 
+pytestmark = pytest.mark.heavy
+
 RECORDED = json.loads((Path(__file__).parents[2] / "data" / "key-servers.json").read_text())
 SERVED = ("shop", "bank", "blog", "kiosk")
 SERVERS = (1, 2, 3)

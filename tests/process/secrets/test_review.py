@@ -18,6 +18,8 @@ from cmkms.secrets.encoding import to_base64
 from tests.support.secrets.key_servers import holders, served
 from tests.support.timeouts import within
 
+pytestmark = pytest.mark.heavy
+
 DEVELOPER, SUCCESSOR, APP = (bytes([number]) * 32 for number in range(3))
 APP_KEY = to_base64(bytes(SigningKey(APP).verify_key))
 KEYS = f'keys = ["{APP_KEY}"]\n'

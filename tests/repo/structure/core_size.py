@@ -1,4 +1,4 @@
-"""Limit the size of the safety core, so that it can be audited in a day. `make lint-core` runs this.
+"""Limit the size of the safety core, so that it can be audited in a day. `make lint` runs this.
 
 Size is the number of branches that a reader has to follow. Comments, names and intermediate results cost nothing, and a
 compact form costs as much as the statements that it stands for.

@@ -4,6 +4,8 @@ import pytest
 
 from tests.repo.structure.nested_pytest import run_with_plugin
 
+pytestmark = pytest.mark.heavy
+
 # Each test logs its start and its end. So does the fixture, which stands for a cluster that a module's tests share.
 HEADER = """
 import time, pytest

@@ -14,7 +14,7 @@ SKIPS = {
     "import": ("pytest.importorskip('not_installed', reason='no tool')", "test_import.py"),
 }
 
-pytestmark = pytest.mark.parametrize("workers", [0, 1], ids=["serial", "xdist"])
+pytestmark = [pytest.mark.heavy, pytest.mark.parametrize("workers", [0, 1], ids=["serial", "xdist"])]
 
 
 def run_pytest(directory, workers, kinds):

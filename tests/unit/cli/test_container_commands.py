@@ -15,6 +15,8 @@ from tests.support.operator import CHAIN
 from tests.support.platforms import CONTAINERS, needs_mounts, run_on
 from tests.unit.cli.samples import NODES
 
+pytestmark = pytest.mark.heavy
+
 ADD_CHAIN = ("chain", "add", "other-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
 IN_MANIFESTS = "edit config.toml in your manifests, apply them, and restart the pods one at a time"
 OLD_SECRET = "remove it from your manifests, apply them, restart the pods one at a time, and delete the old Secret"

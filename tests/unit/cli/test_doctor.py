@@ -5,6 +5,7 @@ import socket
 from contextlib import closing, contextmanager
 from shlex import quote
 
+import pytest
 from msgspec.structs import replace
 
 from cmkms.config.home import Home, HomeLock
@@ -18,6 +19,8 @@ from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
 from tests.support.statuses import STATUS, judged, peer
+
+pytestmark = pytest.mark.heavy
 
 
 def findings(operator, *words):

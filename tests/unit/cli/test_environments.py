@@ -8,6 +8,8 @@ import pytest
 
 from tests.unit.cli.processes import environment, process
 
+pytestmark = pytest.mark.heavy
+
 CMKMS = f"{sys.executable} -m cmkms"
 
 

@@ -23,6 +23,8 @@ from tests.support.problems import sample
 from tests.support.screens import unwrapped
 from tests.support.states import ALL_STATES, HOME, SPARE, Cluster, ago, rotating
 
+pytestmark = pytest.mark.heavy
+
 every_state = pytest.mark.parametrize("state", ALL_STATES.values(), ids=ALL_STATES)
 
 

@@ -41,6 +41,8 @@ from tests.support.ports import free_port
 from tests.support.web_server import web
 from tests.unit.cli.samples import NODES
 
+pytestmark = pytest.mark.heavy
+
 REAL = os.environ.get("CMKMS_TEST_KEY_STORE", "")
 """An optional real key store to test, such as `vault:secret/test`. `REAL_TABLE` is a file with its settings."""
 REAL_TABLE = os.environ.get("CMKMS_TEST_KEY_STORE_TABLE", "")

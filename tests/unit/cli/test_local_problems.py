@@ -17,6 +17,8 @@ from tests.support.screens import unwrapped
 from tests.support.statuses import found, judged
 from tests.support.timeouts import wait_until
 
+pytestmark = pytest.mark.heavy
+
 AT = "127.0.0.1"
 NOT_HERE = "192.0.2.1"
 

@@ -21,6 +21,8 @@ from tests.support.ports import free_port
 from tests.support.statuses import CHAIN, MISSING
 from tests.support.timeouts import within
 
+pytestmark = pytest.mark.heavy
+
 CONFIGS = Path(__file__).parents[3] / "configs"
 STORIES = Path(__file__).with_name("alerts.yaml")
 PROMETHEUS = shutil.which("prometheus")

@@ -16,6 +16,8 @@ from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
 from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, node, rpc, votes_in
 
+pytestmark = pytest.mark.heavy
+
 VOTED = HRS(100, 0, Step.PRECOMMIT)
 NODES = {
     "o": {"own": True, "shows": False, "node_id": "0a" * 20},

@@ -13,6 +13,8 @@ from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack, unpack
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, blocks_in, doctor, node, rpc, votes_in
 
+pytestmark = pytest.mark.heavy
+
 
 def settled(witness, height=100):
     """Return the last observation once the node has been at the height long enough to settle."""

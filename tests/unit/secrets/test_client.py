@@ -18,6 +18,8 @@ from tests.support.secrets.key_servers import MASTER, FakeKeyServer, holders, se
 from tests.support.secrets.proxies import forward
 from tests.support.web_server import web
 
+pytestmark = pytest.mark.heavy
+
 KEY = key_part(MASTER, "test-app")
 
 

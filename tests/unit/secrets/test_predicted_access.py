@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from tests.support.secrets.operated import CURRENT, DEVELOPERS, IMAGES, KEYS, File, OperatedServer, predicted
 
+pytestmark = pytest.mark.heavy
+
 release = st.tuples(st.sampled_from(IMAGES), st.sampled_from(KEYS), st.sampled_from(["old", "new"]))
 steps = st.tuples(
     st.sampled_from(["publish", "hand over", "change key", "approve", "delist", "copy", "restart", "publish"]),

@@ -31,6 +31,8 @@ from tests.support.secrets.publishing import (
 )
 from tests.support.timeouts import eventually
 
+pytestmark = pytest.mark.heavy
+
 
 @pytest.fixture
 def servers(tmp_path):
