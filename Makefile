@@ -101,10 +101,7 @@ test-install: $(DEV) ## the packaging or a dependency: builds and installs the p
 
 .PHONY: docs
 docs: $(RUNTIME) ## a command, setting, metric, problem or result: regenerates the pages that list them
-	$(BIN)/python docs/commands.py
-	$(BIN)/python docs/troubleshooting.py
-	$(BIN)/python -m docs.tables
-	$(BIN)/python docs/figures.py
+	$(BIN)/python -m docgen
 
 # One lock covers every supported platform. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.
@@ -153,7 +150,7 @@ chains: $(DEV)
 # docs/design/spec/README.md
 .PHONY: spec
 spec: $(RUNTIME)
-	$(BIN)/python docs/design/spec/check.py $(or $(SPEC_ARGS),--results docs/design/spec/results.json)
+	$(BIN)/python -m tests.sim.spec $(or $(SPEC_ARGS),--results docs/design/spec/results.json)
 
 # docs/design/proof/README.md
 .PHONY: outages results
@@ -161,7 +158,7 @@ outages: $(DEV)
 	@$(BIN)/python -m tests.chain.outages $(OUTAGES)
 
 results: $(RUNTIME)
-	@$(BIN)/python -m release.refresh $(RESULTS); status=$$?; $(BIN)/python docs/figures.py && exit $$status
+	@$(BIN)/python -m release.refresh $(RESULTS); status=$$?; $(BIN)/python -m docgen && exit $$status
 
 # CONTRIBUTING.md#releases
 # KEY is an SSH key listed in release/allowed_signers, and defaults to the key that signs commits.

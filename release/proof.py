@@ -17,7 +17,7 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 _PACKAGE: Final = ("cmkms/**/*.py", "requirements/runtime.txt")
 _SIGNER: Final = (*_PACKAGE, "!cmkms/**/secrets/**/*.py")
 _CORE: Final = ("cmkms/core/**/*.py",)
-_MODEL: Final = ("docs/design/spec/*.pml", "docs/design/spec/cases.py")
+_MODEL: Final = ("docs/design/spec/*.pml", "tests/sim/spec/cases.py")
 
 COVERAGE: Final = {
     "docs/design/proof/core.json": _CORE,

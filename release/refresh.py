@@ -52,7 +52,7 @@ CAMPAIGNS: Final = (
     Campaign("docs/design/proof/roster.json", "-m tests.sim.roster --minutes 12 --out {}"),
     Campaign("docs/design/proof/fuzzing.json", "-m tests.unit.fuzz --minutes 12 --jobs 1 --seed 40000"),
     Campaign("docs/design/proof/power_comparison.json", "-m benchmarks.power_failures --json {}", programs=("tmkms",)),
-    Campaign("docs/design/spec/results.json", "docs/design/spec/check.py --results {}"),
+    Campaign("docs/design/spec/results.json", "-m tests.sim.spec --results {}"),
     Campaign("docs/design/proof/kills.json", "-m tests.process.faults.kills --kills 150 --seed 2000"),
     Campaign("docs/design/proof/outages.json", "-m tests.chain.outages --out {}", is_timed=True),
     Campaign(

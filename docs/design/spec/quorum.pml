@@ -6,8 +6,8 @@
  * and message order therefore need no processes of their own: any number of them may do whatever those sets allow.
  * Requests are not modeled either, because any guard may be asked anything at any time.
  *
- * check.py generates instance.pml, which defines the number of files, HRS values and vote values, and the members of
- * each generation. Each BREAK_ flag removes one rule, and must produce a violation.
+ * The runner generates instance.pml, which defines the number of files, HRS values and vote values, and the members
+ * of each generation. Each BREAK_ flag removes one rule, and must produce a violation.
  */
 #include "instance.pml"
 

@@ -8,7 +8,7 @@
  * surviving guards can always still sign one of the values, and that the new leader grants only a value that a
  * majority holds.
  *
- * check.py generates instance.pml, which defines the number of guards. Each BREAK_ flag removes one rule.
+ * The runner generates instance.pml, which defines the number of guards. Each BREAK_ flag removes one rule.
  */
 #include "instance.pml"
 

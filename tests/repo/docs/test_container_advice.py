@@ -1,7 +1,6 @@
 """Inside a container, no advice about this process names a command that only a host has."""
 
 import re
-import runpy
 from pathlib import Path
 
 import pytest
@@ -11,8 +10,8 @@ from cmkms.problems import actions
 from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.problems.host import RestartNeeded
 from cmkms.problems.manual import entries, problem_types, remedy_for, sections
+from docgen import troubleshooting
 from tests.support.gallery import screen
-from tests.support.markdown import repository
 from tests.support.platforms import CONTAINERS, run_on
 from tests.support.problems import sample
 from tests.support.sources import messages
@@ -108,7 +107,7 @@ def test_introductions_are_the_same_on_every_platform(container):
 
 
 def test_pages_are_generated_for_a_host(container):
-    pages = runpy.run_path(str(repository() / "docs/troubleshooting.py"))["pages"]()
+    pages = troubleshooting.pages()
     assert [path.name for path, text in pages.items() if path.read_text() != text] == []
 
 

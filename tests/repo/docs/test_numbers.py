@@ -4,31 +4,23 @@ Whether they come from the present code is for `release/proof.py` to check, so t
 """
 
 import re
-import runpy
 import subprocess
 from statistics import median
 
 import pytest
 
 from cmkms import __version__
+from docgen.figures import fill, result
 from release.proof import COVERAGE
 from tests.support.markdown import repository
 from tests.support.provenance import COMMIT
 
-FIGURES = runpy.run_path(str(repository() / "docs/figures.py"))
-result = FIGURES["result"]
-
-
-def test_tables_show_the_published_results():
-    for path, content in FIGURES["pages"]().items():
-        assert path.read_text() == content, "run `make docs`"
-
 
 def test_table_row_without_a_result_is_an_error():
     page = "## Gaps\n\n| Fault | Gap |\n|---|---|\n| Killed (`kill`) | 1 |\n"
-    assert FIGURES["fill"](page, {"Gaps": [("`kill`", ["2"])]}) == page.replace("| 1 |", "| 2 |")
+    assert fill(page, {"Gaps": [("`kill`", ["2"])]}) == page.replace("| 1 |", "| 2 |")
     with pytest.raises(ValueError, match="names 0 results"):
-        FIGURES["fill"](page, {"Gaps": [("`freeze`", ["2"])]})
+        fill(page, {"Gaps": [("`freeze`", ["2"])]})
 
 
 def test_release_checks_every_published_result():

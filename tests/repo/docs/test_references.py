@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.markdown import anchors, repository
 
-DIRECTORIES = ("benchmarks", "cmkms", "configs", "demo", "docs", "judge", "release", "requirements", "tests")
+DIRECTORIES = ("benchmarks", "cmkms", "configs", "demo", "docgen", "docs", "judge", "release", "requirements", "tests")
 REFERENCE = re.compile(
     rf"(?<![\w/.$}}-])((?:{'|'.join(DIRECTORIES)})/[\w./-]*\.(?:py|md|sh|ya?ml|toml|txt|service)|(?:configs|tests)/[\w/-]+)"
     r"(?:#([\w-]+))?(?![\w/*{$-]|\.\w)"

@@ -2,7 +2,6 @@
 
 import ast
 import re
-import runpy
 import tomllib
 
 import pytest
@@ -43,12 +42,6 @@ def test_every_verdict_code_and_alert_has_an_entry():
 def test_each_problem_has_an_entry_and_codes_are_unique():
     assert {kind.code for kind in problem_types()} - NAMES == set()
     assert len(NAMES) == sum(len(row.names) for row in ROWS)
-
-
-def test_pages_are_generated_from_the_catalog():
-    pages = runpy.run_path(str(repository() / "docs/troubleshooting.py"))["pages"]()
-    assert len(pages) == 2
-    assert [path.name for path, text in pages.items() if path.read_text() != text] == [], "run `make docs`"
 
 
 def test_alerts_and_entries_link_to_sections_that_exist():

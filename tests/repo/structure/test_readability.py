@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-CODE = ("benchmarks", "cmkms", "configs", "demo", "docs", "judge", "proto", "release", "tests")
+CODE = ("benchmarks", "cmkms", "configs", "demo", "docgen", "judge", "proto", "release", "tests")
 
 
 def modules(*directories):

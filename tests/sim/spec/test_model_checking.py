@@ -1,4 +1,4 @@
-"""Model checking with Spin: docs/design/spec/check.py verifies the formal model and fails when it should."""
+"""Model checking with Spin: the runner verifies the formal model and fails when it should."""
 
 import json
 import os
@@ -6,12 +6,13 @@ import re
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-SPEC = Path(__file__).resolve().parents[3] / "docs/design/spec"
-CHECK = SPEC / "check.py"
+from tests.sim.spec import __main__ as runner
+from tests.sim.spec.cases import CASES
+from tests.support.markdown import repository
+
 QUICK_SECONDS = 280  # for a busy machine; an idle one needs a few seconds
 
 needs_spin = pytest.mark.skipif(
@@ -20,13 +21,14 @@ needs_spin = pytest.mark.skipif(
 )
 
 
-def check(*arguments, seconds=QUICK_SECONDS, script=CHECK, **variables):
+def check(*arguments, **variables):
     return subprocess.run(
-        [sys.executable, str(script), *map(str, arguments)],
+        [sys.executable, "-m", "tests.sim.spec", *map(str, arguments)],
+        cwd=repository(),
         check=False,
         capture_output=True,
         text=True,
-        timeout=seconds,
+        timeout=QUICK_SECONDS,
         stdin=subprocess.DEVNULL,
         env=os.environ | variables,
     )
@@ -50,18 +52,16 @@ def test_check_fails_without_spin_or_apt(tmp_path):
 
 
 def test_results_list_every_case_as_expected():
-    cases = cases_in(SPEC / "results.json")
-    listed = re.findall(r'^    _(?:quorum|takeover)\("([^"]+)"', (SPEC / "cases.py").read_text(), re.MULTILINE)
-    assert [case["name"] for case in cases] == listed
+    cases = cases_in(runner.MODELS / "results.json")
+    assert [case["name"] for case in cases] == [case.name for case in CASES]
     assert [case["name"] for case in cases if case["verdict"].lower() != case["expected"].lower()] == []
 
 
 def test_every_model_switch_is_used_by_a_case():
-    cases = (SPEC / "cases.py").read_text()
-    models = "".join((SPEC / name).read_text() for name in ("quorum.pml", "takeover.pml"))
+    models = "".join(model.read_text() for model in runner.MODELS.glob("*.pml"))
     switches = set(re.findall(r"\b(?:BREAK|WITNESS)_[A-Z_]*[A-Z]\b", models))
     assert switches
-    assert {switch for switch in switches if f'"{switch}"' not in cases} == set()
+    assert switches <= {word for case in CASES for word in case.instance.split()}
 
 
 @pytest.mark.slow
@@ -78,14 +78,9 @@ def test_quick_cases_hold_and_broken_variants_yield_counterexamples(tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @needs_spin
-def test_unexpected_violation_fails_the_run(tmp_path):
-    # Copy the model and force `BREAK_STRICT` on for every case.
-    for file in SPEC.iterdir():
-        if file.suffix in {".py", ".pml"}:
-            shutil.copy(file, tmp_path)
-    model = tmp_path / "quorum.pml"
-    model.write_text("#define BREAK_STRICT\n" + model.read_text())
-    cache = os.environ.get("CMKMS_TEST_CACHE") or str(SPEC.parents[2] / ".cache")
-    done = check("--only", "3 to 1", script=tmp_path / "check.py", CMKMS_TEST_CACHE=cache)
-    assert done.returncode == 1, done.stdout + done.stderr
-    assert "expected: holds" in done.stdout
+def test_unexpected_violation_fails_the_run(tmp_path, monkeypatch, capsys):
+    (tmp_path / "quorum.pml").write_text("#define BREAK_STRICT\n" + (runner.MODELS / "quorum.pml").read_text())
+    monkeypatch.setattr(runner, "MODELS", tmp_path)
+    monkeypatch.setattr(sys, "argv", ["spec", "--only", "3 to 1"])
+    assert runner.main() == 1
+    assert "expected: holds" in capsys.readouterr().out

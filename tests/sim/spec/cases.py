@@ -1,9 +1,7 @@
 """The model checking cases: each generation's members, the rule to remove, and the expected result.
 
-Each case is an instance of quorum.pml or takeover.pml, which define the rules themselves.
+Each case is an instance of a model in docs/design/spec/, which defines the rules themselves.
 """
-
-# ruff: noqa: INP001 - a script's helper module, not part of a package
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Generate the command reference from the CLI's own help texts. Run it with `make docs`.
+"""Generate the command reference from the CLI's own help texts.
 
 The page is an index: it has each command's summary and parameters, and leaves the rest of the text to `--help`.
 """
@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 import typer.main
 
 from cmkms.cli import app
+from docgen import DOCS
 
-PAGE = Path(__file__).parent / "reference/COMMANDS.md"
 INTRO = """# Command reference
 
 This page lists every command and its options. **Read a command's `--help` before you first run it**, because that also
@@ -41,12 +41,13 @@ class Command(NamedTuple):
     parameters: list[Parameter]
 
 
-def page() -> str:
+def pages() -> dict[Path, str]:
     """Return the content of the page."""
     commands = list(_commands(typer.main.get_command(app), "cmkms"))
     common = _common_options(commands)
     sections = [text for command in commands for text in _section(command, common)]
-    return "\n\n".join([INTRO, "## Common options", _bullets(common), *sections, NOTICE]) + "\n"
+    page = "\n\n".join([INTRO, "## Common options", _bullets(common), *sections, NOTICE]) + "\n"
+    return {DOCS / "reference/COMMANDS.md": page}
 
 
 def _commands(command: Any, name: str) -> Iterator[Command]:
@@ -86,7 +87,3 @@ def _bullets(parameters: Sequence[Parameter]) -> str:
 
 def _one_line(text: str) -> str:
     return re.sub(r"[\s\x08]+", " ", text).strip()
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")

@@ -1,4 +1,4 @@
-"""Generate the troubleshooting pages from `cmkms/problems/manual.toml`. Run it with `make docs`.
+"""Generate the troubleshooting pages from `cmkms/problems/manual.toml`.
 
 The pages are an index from messages to codes, and leave most causes and remedies to `cmkms explain`.
 """
@@ -9,6 +9,7 @@ from pathlib import Path
 
 from cmkms.problems.actions import Platform
 from cmkms.problems.manual import Entry, Section, sections
+from docgen import DOCS
 
 NOTICE = "<!-- Generated from cmkms/problems/manual.toml by `make docs`. -->"
 
@@ -17,7 +18,7 @@ def pages() -> dict[Path, str]:
     """Return the content of each page."""
     parts: dict[Path, list[str]] = {}
     for section in sections(Platform.HOST):
-        parts.setdefault(Path(__file__).parent / section.page, []).append(_rebase(_section(section), section.page))
+        parts.setdefault(DOCS / section.page, []).append(_rebase(_section(section), section.page))
     return {path: "\n\n".join([*texts, NOTICE]) + "\n" for path, texts in parts.items()}
 
 
@@ -51,8 +52,3 @@ def _symptoms(entry: Entry) -> str:
 
 def _incident(entry: Entry) -> str:
     return f" ([runbook](INCIDENTS.md#{entry.incident}))" if entry.incident else ""
-
-
-if __name__ == "__main__":
-    for path, text in pages().items():
-        path.write_text(text, encoding="utf-8")

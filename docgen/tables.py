@@ -1,4 +1,4 @@
-"""Generate the lists of settings and metrics from their definitions in the code. Run it with `make docs`."""
+"""Generate the lists of settings and metrics from their definitions in the code."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -13,13 +13,14 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.nodes.relay.monitor import RelayMonitor
+from docgen import DOCS
 from tests.support.reports import scrape
 from tests.support.statuses import CHAIN, MISSING, STATUS, peer
 
 
 def pages() -> dict[Path, str]:
     """Return the content of each page."""
-    directory = Path(__file__).parent / "reference"
+    directory = DOCS / "reference"
     return {
         directory / "CONFIGURATION.md": _page(_configuration(), "cmkms/config/settings.py"),
         directory / "METRICS.md": _page(_metrics(), "the output of /metrics"),
@@ -86,7 +87,7 @@ def _metrics_table(page: bytes) -> str:
     rows = []
     for family in text_string_to_metric_families(page.decode()):
         if not family.samples:
-            raise ValueError(f"the labels of {family.name} are unknown; give it a sample in docs/tables.py")
+            raise ValueError(f"the labels of {family.name} are unknown; give it a sample in docgen/tables.py")
         name = family.name + ("_total" if family.type == "counter" else "")
         labels = sorted(family.samples[0].labels.keys() - {"le"})
         rows.append((_code(name), family.type, _code(*labels) or "None", family.documentation))
@@ -102,8 +103,3 @@ def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 def _code(*names: str | None) -> str:
     return ", ".join(f"`{name}`" for name in names if name)
-
-
-if __name__ == "__main__":
-    for path, content in pages().items():
-        path.write_text(content, encoding="utf-8")

@@ -1,6 +1,6 @@
-"""Copy the published results into the tables that show them. Run it with `make docs`.
+"""Copy the published results into the tables that show them.
 
-The pages are written by hand. A row's first cell names a result, with a link or a code span, and this script fills in
+The pages are written by hand. A row's first cell names a result, with a link or a code span, and this module fills in
 the other cells.
 """
 
@@ -12,8 +12,9 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[1]
-DESIGN = ROOT / "docs/design"
+from docgen import DOCS, ROOT
+
+DESIGN = DOCS / "design"
 Rows = Iterator[tuple[str, list[str]]]
 """The text that identifies each row, and the cells that follow its first."""
 
@@ -139,8 +140,3 @@ def _power_comparison() -> Rows:
     columns = ("power failures", "signatures", "double-signs", "refused", "failures to restart")
     for signer, counts in result("power_comparison")["signers"].items():
         yield signer, [f"{counts[column]:,}" for column in columns]
-
-
-if __name__ == "__main__":
-    for path, content in pages().items():
-        path.write_text(content, encoding="utf-8")

@@ -3,8 +3,6 @@
 apt uses the host's configured repositories and verifies the download as usual. Root is not required.
 """
 
-# ruff: noqa: INP001, S603 - a script's helper module, which runs only the tools that it locates
-
 import os
 import shutil
 import subprocess

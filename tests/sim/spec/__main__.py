@@ -1,10 +1,10 @@
 """Check the Promela models exhaustively with Spin, and print a counterexample for each broken variant.
 
-`make spec` runs every case. The cases are in cases.py, the rules are in the .pml files, and spin.py locates Spin. An
+`make spec` runs every case. The cases are in cases.py, the rules are in docs/design/spec/, and spin.py locates Spin. An
 incomplete search is always an error, never a result.
 """
 
-# ruff: noqa: INP001, T201, S603 - a script that prints its results and runs the tools that spin.py locates
+# ruff: noqa: T201 - a command that prints its results
 
 import argparse
 import json
@@ -19,14 +19,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cases import CASES, Case, Expected
-from spin import MissingError, compiler, spin
+from release.proof import COVERAGE, ROOT, digest
+from tests.sim.spec.cases import CASES, Case, Expected
+from tests.sim.spec.spin import MissingError, compiler, spin
 
-from release.proof import COVERAGE, digest
-
-__all__ = ["Result", "check", "main"]
-
-HERE: Final = Path(__file__).resolve().parent
+MODELS: Final = ROOT / "docs/design/spec"
 SECONDS: Final = 1800
 """Timeout for one search. The longest takes a few minutes."""
 MEGABYTES: Final = 12_000
@@ -76,7 +73,7 @@ def check(case: Case, folder: Path) -> Result:
         SpecError: If a tool failed, or the search was not exhaustive.
         MissingError: If a required tool is missing.
     """
-    shutil.copy(HERE / f"{case.model}.pml", folder)
+    shutil.copy(MODELS / f"{case.model}.pml", folder)
     (folder / "instance.pml").write_text(case.instance)
     cc = compiler()
     _run(folder, spin(), f"-P{cc} -E -x c", "-a", f"{case.model}.pml")
@@ -158,7 +155,7 @@ def _record(one: Result) -> dict[str, object]:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="Check the models with Spin.")
+    parser = argparse.ArgumentParser(prog="python -m tests.sim.spec", description="Check the models with Spin.")
     parser.add_argument("--quick", action="store_true", help="only the small cases: seconds")
     parser.add_argument("--only", action="append", metavar="CASE", help="only this case; repeat")
     parser.add_argument("--results", type=Path, metavar="FILE", help="write the results there, as JSON")
