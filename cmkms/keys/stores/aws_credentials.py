@@ -47,7 +47,8 @@ class ThreadAccessKey(threading.local, Credentials):
 
     def use_in(self, session: Session) -> None:
         """Keep `session` from looking for credentials itself."""
-        session.register_component("credential_provider", CredentialResolver([self]))
+        resolver = CredentialResolver([self])  # type: ignore[list-item]  # It uses only `METHOD` and `load`.
+        session.register_component("credential_provider", resolver)
 
     def set(self, key: AccessKey) -> None:
         self.access_key, self.secret_key, self.token = key
@@ -77,7 +78,8 @@ def fetch(table: StoreTable, region: str) -> Issued[AccessKey]:
     if credentials is None:
         raise NoCredentialsError
     frozen = credentials.get_frozen_credentials()
-    return Issued(AccessKey(frozen.access_key, frozen.secret_key, frozen.token), _lifetime(credentials))
+    key = AccessKey(frozen.access_key, frozen.secret_key, frozen.token)  # type: ignore[arg-type]  # Both are loaded.
+    return Issued(key, _lifetime(credentials))
 
 
 def _limit_credential_processes(session: Session) -> None:
