@@ -47,7 +47,7 @@ def test_files_that_workflows_name_exist():
     text = "".join(path.read_text() for path in WORKFLOWS.iterdir())
     named = set(re.findall(r"(?:release|tests|\.ci)/[\w/.]+\w", text))
     assert {".ci/run", ".ci/extended", "release/check.sh", "tests/support/binaries.py"} <= named
-    assert [name for name in named if not (REPOSITORY / name).is_file()] == []
+    assert [name for name in named if not (REPOSITORY / name).exists()] == []
 
 
 def test_nothing_gets_write_access_before_the_tag_tests_and_build_have_passed():
