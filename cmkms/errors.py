@@ -1,6 +1,6 @@
 """Public import path for the exception classes. They are defined in `cmkms.core.errors`."""
 
-from cmkms.common.retries import needs_operator
+from cmkms.common.permanent_errors import needs_operator
 from cmkms.core.errors import (
     AlreadyThereError,
     BrokenInvariantError,

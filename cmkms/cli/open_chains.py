@@ -20,6 +20,7 @@ from cmkms.config.model import NodeConfig
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.monitoring.chain_status import GuardState
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.host import ChainInactiveHere, ChainNotOpen, ChainOnlyElsewhere, StillLoading
 from cmkms.replica.control.requests import GetMachines
@@ -71,7 +72,7 @@ def require_active(home: str | None, active: Collection[ChainId], distrusted: Co
         if peer.id in distrusted:
             continue
         for guard in peer.guards:
-            if guard.state == "armed" and guard.chain_id not in active:
+            if guard.state == GuardState.ACTIVE and guard.chain_id not in active:
                 active_peers[guard.chain_id] = (*active_peers.get(guard.chain_id, ()), peer.id)
     if inactive := [chain for chain in active_peers if chain in status.chain_ids]:
         raise _refusal(ChainInactiveHere(chain, active_peers[chain]) for chain in inactive)

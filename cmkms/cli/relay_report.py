@@ -23,9 +23,10 @@ from cmkms.config.value_sources import RelayFlags
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.diagnosis.doctor import Finding
+from cmkms.monitoring.events import ConnectionPhase
 from cmkms.nodes.relay.config import RelayConfig, load_relay_config
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems.actions import Action
 
 _TIMEOUT_SECONDS: Final = 5.0
@@ -38,7 +39,7 @@ class _Node(Struct, frozen=True):
 
     @property
     def is_connected(self) -> bool:
-        return self.state == "connected"
+        return self.state == ConnectionPhase.CONNECTED
 
 
 class _Replica(Struct, frozen=True):
@@ -106,10 +107,10 @@ def diagnose_relay(home: Home) -> Iterator[Finding]:
 
 def _diagnose_node_rpc(url: str) -> Finding:
     try:
-        standing = Standing(url)
+        snapshot = ChainSnapshot(url)
     except RpcError as error:
         return Finding("doubt", "node_rpc", f"{error}; until it responds, the replicas see no blocks through the relay")
-    return Finding("good", "node_rpc", f"{standing.network}, at height {standing.latest_block}")
+    return Finding("good", "node_rpc", f"{snapshot.network}, at height {snapshot.latest_block}")
 
 
 def _diagnose_running(status: _RelayStatus) -> Iterator[Finding]:

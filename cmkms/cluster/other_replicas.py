@@ -16,7 +16,7 @@ from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, ProofReport, RelayedStatus, SigningTime, Status
 from cmkms.common.access import ChainAccess
 from cmkms.common.binary import quoted
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import NodeSeen, NodeState
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
@@ -85,7 +85,9 @@ class OtherReplica(Struct):
         for node in node_info.nodes:
             nodes[node.chain_id].append(node)
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
-        served_chains = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
+        served_chains = (
+            chain_id for chain_id, seen in nodes.items() if any(node.state == NodeState.SERVED for node in seen)
+        )
         previously_served = self.served
         self.served = frozenset(served_chains)
         return previously_served.symmetric_difference(self.served)
@@ -133,7 +135,7 @@ class OtherReplicas(Struct):
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
         """Register a peer that has just connected, with what its hello reports."""
-        guards = {report.chain_id: report for report in hello.guards}
+        guards = {report.key_id: report for report in hello.guards}
         listed = {line.id: line.identity for line in hello.members}
         other = OtherReplica(
             member,
@@ -252,7 +254,7 @@ class OtherReplicas(Struct):
             identity=b"",  # Only a session authenticates an identity.
             release=reported.release,
             heard=self.clock(),
-            guards={report.chain_id: report for report in reported.status.guards},
+            guards={report.key_id: report for report in reported.status.guards},
             status=reported.status,
         )
         peer.update_node_info(reported.node_info)
@@ -354,7 +356,7 @@ def _direct_route(leader: str, term: int) -> ViaPeer:
 
 def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:
     """Describe how a peer's chains differ from ours. `ours` maps each key ID to its key hash."""
-    theirs = {report.chain_id: report.key_hash for report in other.guards.values()}
+    theirs = {report.key_id: report.key_hash for report in other.guards.values()}
     our_chains = {*map(chain_of, ours)}
     their_chains = {*map(chain_of, theirs)}
     messages = [f"chain {chain} is not configured on {other.member}" for chain in our_chains - their_chains]

@@ -49,7 +49,7 @@ class LeaseTaken(Struct, frozen=True, order=True):
 
 
 class _Issued(NamedTuple):
-    chain_id: KeyId
+    key_id: KeyId
     state: SignState
 
 
@@ -67,7 +67,7 @@ def _check_signed(data: bytes) -> bytes:
 _NAME: Final = name(_MAX_NAME, "I")
 _CHAIN: Final = Record(
     _Issued,
-    chain_id=_NAME,
+    key_id=_NAME,
     state=Record(
         SignState,
         roster_number=NUMBER,
@@ -117,7 +117,7 @@ class View:
         if len(data) > MAX_VIEW_BYTES or data[:1] != _VERSION:
             raise PeerProtocolError(f"invalid view: {len(data)} bytes, version {data[:1].hex() or 'none'}")
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
-        last_issued = {chain.chain_id: chain.state for chain in content.chains}
+        last_issued = {chain.key_id: chain.state for chain in content.chains}
         latest_lease = max(content.leases, default=None)
         return View(last_issued, latest_lease)
 

@@ -1,26 +1,13 @@
 """Types for replicas' reports on nodes, requests and keys, shared by the peer protocol and monitoring."""
 
 from enum import StrEnum
-from typing import Final, Literal
+from typing import Final
 
 from msgspec import Struct
 
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.names import ChainId, KeyId
 
-NodeState = Literal["away", "waits", "served"]
-"""The state of a node. `waits` means that it accepts connections but sends nothing."""
-
-
-SignKind = Literal["proposal", "prevote", "precommit"]
-
-
-SignResult = Literal["signed", "replayed", "refused", "gone"]
-"""A request's outcome. `replayed` means that it was already signed, and `gone` that the node disconnected first."""
-
-
-OTHER_NODE: Final = "other_node"
-"""The reason for refusing a request that another of the validator's nodes has preempted."""
 MAX_WAIT_SECONDS: Final = 2.0
 """The longest that a request waits for the validator's other nodes to ask. It is below every timeout."""
 EMPTY_EXTENSION: Final = "empty_extension"
@@ -34,6 +21,51 @@ MAX_REPORTED: Final = 64
 """Upper bound on the requests in one report. A replica with more sends several reports."""
 MAX_TIMINGS: Final = 512
 """Upper bound on the spans in one report, and on its links."""
+
+
+class NodeState(StrEnum):
+    """The state of a node, as a replica tells its peers. The order is part of the protocol."""
+
+    AWAY = "away"
+    WAITING = "waits"
+    """It accepts connections, but sends nothing."""
+    SERVED = "served"
+
+
+class SignKind(StrEnum):
+    """What a node asks to have signed. The order is part of the protocol."""
+
+    PROPOSAL = "proposal"
+    PREVOTE = "prevote"
+    PRECOMMIT = "precommit"
+
+
+class SignResult(StrEnum):
+    """A request's outcome. The order is part of the protocol."""
+
+    SIGNED = "signed"
+    REPLAYED = "replayed"
+    """It had already been signed."""
+    REFUSED = "refused"
+    ABANDONED = "gone"
+    """The node disconnected first."""
+
+
+class RejectedBecause(StrEnum):
+    """The reason a request was rejected. The values are used as labels in logs and metrics."""
+
+    CONFLICT = "conflict"
+    REGRESSION = "regression"
+    BLOCKED = "sealed"
+    SPLIT = "split"
+    TIMESTAMP_DIFFERS = "held"
+    UNKNOWN_CHAIN = "unknown_chain"
+    CEILING = "ceiling"
+    OUTAGE = "outage"
+    UNDECODABLE = "undecodable"
+    INTERNAL = "internal"
+    OTHER_NODE = "other_node"
+    """Another of the validator's nodes has preempted the request."""
 
 
 class NodeSeen(Struct, frozen=True):
@@ -91,17 +123,21 @@ class SignEvent(Struct, frozen=True):
 
     @property
     def is_signed(self) -> bool:
-        return self.result in {"signed", "replayed"}
+        return self.result in {SignResult.SIGNED, SignResult.REPLAYED}
 
     @property
     def label(self) -> str:
         """The reason, or `proposal` for a conflicting proposal, since each of a validator's nodes builds its own."""
-        return "proposal" if self.kind == "proposal" and self.reason in {"conflict", OTHER_NODE} else self.reason
+        return (
+            SignKind.PROPOSAL
+            if self.kind == SignKind.PROPOSAL and self.reason in {RejectedBecause.CONFLICT, RejectedBecause.OTHER_NODE}
+            else self.reason
+        )
 
     @property
     def is_routine_refusal(self) -> bool:
         """Whether it was refused only because another of the validator's nodes came first."""
-        return self.label in {"proposal", OTHER_NODE}
+        return self.label in {SignKind.PROPOSAL, RejectedBecause.OTHER_NODE}
 
 
 class Stage(StrEnum):
@@ -175,6 +211,19 @@ class Delays(Struct, frozen=True):
     """The duration of the slowest guard write in seconds, or 0 if none was slow."""
     has_disk_failed: bool = False
     """Whether a guard write has failed since the replica started."""
+
+
+class TrustState(StrEnum):
+    """A guard's doubts and the progress of its filters, in one word. The values appear in the JSON status."""
+
+    VERIFIED = "verified"
+    """The guard has no doubt, and has accepted a vote since its last interruption."""
+    INTACT = "intact"
+    """The guard has no doubt, but the filters have yet to look for another signer."""
+    MAYBE_RESTORED = "maybe-restored"
+    """The guard may have lost its own votes."""
+    UNPROVEN = "unproven"
+    """Another signer has had the key."""
 
 
 class ProofReason(StrEnum):

@@ -61,7 +61,7 @@ def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Grante
     decision = Accepted(advances=False) if record.armed else Blocked(record.hrs)
     answer = Answered(
         rpc=0,  # There is no request, so there is no request ID.
-        chain_id=record.chain_id,
+        key_id=record.key_id,
         roster_id=record.roster_id,
         hrs=record.hrs,
         digest=digest,

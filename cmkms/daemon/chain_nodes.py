@@ -16,13 +16,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
+from cmkms.common.reports import NodeState, RejectedBecause, SignEvent, SignResult
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.daemon.faults import Faults
 from cmkms.daemon.shared_links import LinkUser, SharedLinks
 from cmkms.keys.identity import Identity
-from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.request_log import RequestLog
@@ -38,7 +38,6 @@ from cmkms.replica.key.deferral import RECHECK_SECONDS, must_defer
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.queries import is_left_out, rpc_problems, waiting_for
 from cmkms.replica.rotation.rotation import KeyRotation
-from cmkms.signing.answers import RejectedBecause
 
 REACHED_SECONDS: Final = 5
 """A node that holds a connection open this long without sending a request already has another signer."""
@@ -70,7 +69,7 @@ class _RequestRecorder:
         self.refusals: Final = Counter[str]()
 
     def signed(self, event: SignEvent) -> None:
-        if event.reason == "regression" and self._is_relay(event.who):
+        if event.reason == RejectedBecause.REGRESSION and self._is_relay(event.who):
             # A relay sends each request to several replicas, so this may be a late copy of one that a peer has signed.
             # The node has its response already. We only put off recording it until the peers have reported.
             asyncio.get_running_loop().call_later(REPORT_SECONDS, self._record_unless_copy, event)
@@ -84,14 +83,14 @@ class _RequestRecorder:
 
     def _record(self, event: SignEvent) -> None:
         """Log and count a request. If it was not signed, add whatever this replica knows about the cause."""
-        if event.result == "refused":
+        if event.result == SignResult.REFUSED:
             self.refusals[event.label] += 1
-            is_blocked = event.reason == RejectedBecause.SEALED.value
+            is_blocked = event.reason == RejectedBecause.BLOCKED.value
             sentry_problem = all_of(rpc_problems(self._key)) if is_blocked else None
             if sentry_problem:
                 event = replace(event, detail=f"{event.detail}. Failing sentry: {sentry_problem}")
-        elif event.result == "gone":  # The node disconnected while its request was being held.
-            event = replace(event, reason="outage", detail=text_of(waiting_for(self._key)))
+        elif event.result == SignResult.ABANDONED:  # The node disconnected while its request was being held.
+            event = replace(event, reason=RejectedBecause.OUTAGE, detail=text_of(waiting_for(self._key)))
         was_held = event.seconds >= STALL_SECONDS and self._recent.was_held_on_purpose(event)
         self._request_log.signed(event, was_held=was_held)
         self._recent.record_request(event)
@@ -276,7 +275,7 @@ class ChainNodes:
         return [
             f"{status.address}: {status.detail}"
             for status in statuses
-            if status.state in {"dialling", "refused"} and status.detail
+            if status.state in {ConnectionPhase.DIALING, ConnectionPhase.WRONG_CHAIN} and status.detail
         ]
 
     @property
@@ -309,8 +308,8 @@ class ChainNodes:
             if link.address not in addresses:
                 continue
             node = link.seen(self._chain_id)
-            is_queued = node.state == "waits" and node.seconds >= REACHED_SECONDS
-            if node.state == "served" or is_queued:
+            is_queued = node.state == NodeState.WAITING and node.seconds >= REACHED_SECONDS
+            if node.state == NodeState.SERVED or is_queued:
                 reached.append(link)
         return reached
 
@@ -346,5 +345,5 @@ class ChainNodes:
     def _is_served_by_any_replica(self, links: Sequence[NodeLink]) -> bool:
         served_addresses = set[str]()
         for nodes in self.served[0].nodes.by_replica.values():
-            served_addresses.update(node.address for node in nodes if node.state == "served")
+            served_addresses.update(node.address for node in nodes if node.state == NodeState.SERVED)
         return any(link.is_served or str(link.address) in served_addresses for link in links)

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sized
 from contextlib import AbstractContextManager, suppress
 from typing import Final
 
-from cmkms.common.retries import needs_operator
+from cmkms.common.permanent_errors import needs_operator
 from cmkms.common.systemd import extend_startup
 from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig

@@ -24,7 +24,7 @@ from cmkms.diagnosis.status.peers import own_stall, peer_statuses
 from cmkms.diagnosis.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.diagnosis.status.standby import on_standby, running_instead, siblings_of
 from cmkms.diagnosis.verdict import conclude_chain, with_host_problems
-from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
+from cmkms.monitoring.chain_status import ChainStatus, GuardState, OwnGuardStatus, PubKey
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus
 from cmkms.monitoring.verdict import NO_VERDICT
@@ -188,7 +188,7 @@ class StatusReporter:
 
     def _only_error(self, key_id: KeyId, error: CmkmsError) -> Findings:
         """Return a placeholder that shows only the error, with an empty address and public key."""
-        guard = OwnGuardStatus("refused", str(self._config.at_start.home.guard_file(key_id)))
+        guard = OwnGuardStatus(GuardState.UNUSABLE, str(self._config.at_start.home.guard_file(key_id)))
         status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard, NO_VERDICT)
         return Findings(status, obstacle=problem_of(error))
 

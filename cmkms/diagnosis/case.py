@@ -3,6 +3,7 @@
 from collections.abc import Container, Sequence
 
 from cmkms.diagnosis.findings import Findings
+from cmkms.monitoring.chain_status import InclusionState
 from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.status import NodeStatus
@@ -52,13 +53,17 @@ class Case(Findings, frozen=True, kw_only=True):
     @property
     def is_unconfirmed(self) -> bool:
         """Whether votes that count are not known to reach the chain."""
-        return self.chain.inclusion.state == "unconfirmed" and not self.chain.jail
+        return self.chain.inclusion.state == InclusionState.UNCONFIRMED and not self.chain.jail
 
     @property
     def is_overdue(self) -> bool:
         """Whether votes that count have stopped, and nothing shows that none is due."""
         inclusion = self.chain.inclusion
-        return inclusion.is_overdue and inclusion.state in {"unconfirmed", "unchecked"} and not self.chain.jail
+        return (
+            inclusion.is_overdue
+            and inclusion.state in {InclusionState.UNCONFIRMED, InclusionState.UNCHECKED}
+            and not self.chain.jail
+        )
 
     @property
     def is_chain_unseen(self) -> bool:

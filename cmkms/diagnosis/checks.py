@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from cmkms.core.errors import OperatorError
 from cmkms.diagnosis.summary import NO_CHAINS, one_line_each, worst_first
-from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus, GuardState
 from cmkms.monitoring.status import NodeStatus, describe_guard
 from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.problems.inclusion import SameRelayId
@@ -40,12 +40,12 @@ def _absent(status: NodeStatus) -> Iterator[str]:
         if not replica.connected:
             yield f"{replica.id}: {replica.absence}"
             continue
-        states = {guard.chain_id: guard.state for guard in replica.guards}
+        states: dict[str, str] = {guard.chain_id: guard.state for guard in replica.guards}
         for chain_id in status.chain_ids:
             states.setdefault(chain_id, "unknown")
         chains_by_state = group_by_text((state, chain_id) for chain_id, state in states.items())
         for state, chains in chains_by_state.items():
-            if state != "armed":
+            if state != GuardState.ACTIVE:
                 yield f"{replica.id}: guard for {name_some(chains)}: {describe_guard(state)}"
     for tasks in status.guard_tasks().values():
         yield from tasks

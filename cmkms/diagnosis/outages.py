@@ -12,6 +12,8 @@ from msgspec.structs import replace
 
 from cmkms.diagnosis.case import Case
 from cmkms.diagnosis.concerns import KEY_CHECK, Concern, absences, sentry_errors
+from cmkms.monitoring.chain_status import InclusionState
+from cmkms.monitoring.events import ConnectionPhase
 from cmkms.monitoring.miss_causes import CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.problems import Problem
@@ -143,7 +145,7 @@ def _last_miss(case: Case) -> Concern | None:
         return _wait_for_sentries(case, concern)
     if case.miss_cause is not MissCause.NO_NODE:
         return concern
-    is_accepted = any(link.state == "waiting" for link in case.chain.connections)
+    is_accepted = any(link.state == ConnectionPhase.WAITING for link in case.chain.connections)
     is_back = case.has_node or (is_accepted and not case.warned(RelayChanged.code))  # A stranger accepts too.
     if not is_back:
         return None  # The node is still away, and `_absent_node` says why.
@@ -224,7 +226,7 @@ def _do_peers_seem_down(case: Case) -> bool:
 def _are_offline_peers_signing(case: Case) -> bool:
     """Return True if blocks have precommits that this replica never saw, so its unreachable peers must have signed."""
     chain = case.chain
-    if not case.is_quorum_offline or chain.inclusion.state != "included":
+    if not case.is_quorum_offline or chain.inclusion.state != InclusionState.INCLUDED:
         return False
     last_seen = max(chain.signed_height, chain.guard.height)
     return chain.inclusion.height > last_seen + 1  # They may have signed one more height, and then stopped.
@@ -251,7 +253,7 @@ def _tied_to_misses(case: Case, reason: str) -> str:
 
 def _wait_for_sentries(case: Case, concern: Concern) -> Concern:
     """Blame the sentries for a wait only if one is failing, or they show no new blocks."""
-    do_blocks_advance = case.chain.missing is not None or case.chain.inclusion.state != "unconfirmed"
+    do_blocks_advance = case.chain.missing is not None or case.chain.inclusion.state != InclusionState.UNCONFIRMED
     if case.chain.rpc and not case.sentries and do_blocks_advance:
         return Concern(_VERIFICATION_PENDING, concern.reasons)
     return Concern(concern.code, [*concern.reasons, *sentry_errors(case.sentries, with_hints=True)])

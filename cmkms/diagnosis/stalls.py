@@ -6,7 +6,7 @@ specific stage.
 
 from collections.abc import Collection, Container, Mapping
 
-from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
+from cmkms.common.reports import LinkReport, NodeSeen, NodeState, Stage, Stall
 from cmkms.monitoring.health import ClusterView, why_unable
 from cmkms.problems import text_of
 from cmkms.problems.guards import Silent
@@ -48,7 +48,7 @@ def why_unserved(key: OpenKey, failed_disks: Container[str], links: Collection[L
         return _stall_of_cluster(view, failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):  # The node asked for another chain.
         return Stall(Stage.CHAIN_ID, complaint)
-    is_node_listening = any(node.state == "waits" for seen in nodes.values() for node in seen)
+    is_node_listening = any(node.state == NodeState.WAITING for seen in nodes.values() for node in seen)
     if not is_node_listening:
         return Stall(Stage.CONNECTION, f"no replica could reach {_addresses(nodes)}")
     lost = ", ".join(

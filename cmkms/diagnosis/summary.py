@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import asdict, replace
 
 from cmkms.core.votes.hrs import NEVER
-from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus, InclusionState
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import group_by_message, name_some, summarize_problems
 from cmkms.monitoring.verdict import Outcome, Tone, Verdict
@@ -122,12 +122,18 @@ def _with_all_problems(worst: Summary, ranked: Sequence[ChainStatus]) -> Summary
 
 def _evidence(chains: Sequence[ChainStatus]) -> str:
     inclusions = [(chain.chain_id, chain.inclusion) for chain in chains]
-    blocks = [f"block {inclusion.height} of {name}" for name, inclusion in inclusions if inclusion.state == "included"]
-    unchecked = [name for name, inclusion in inclusions if inclusion.state == "unchecked"]
+    blocks = [
+        f"block {inclusion.height} of {name}"
+        for name, inclusion in inclusions
+        if inclusion.state == InclusionState.INCLUDED
+    ]
+    unchecked = [name for name, inclusion in inclusions if inclusion.state == InclusionState.UNCHECKED]
     clauses = []
     if blocks:
         clauses.append(f"precommits found in {name_some(blocks)}")
     if unchecked:
         clauses.append(f"inclusion is not checked for {name_some(unchecked)}")
-    clauses += [f"{name} is {inclusion.text}" for name, inclusion in inclusions if inclusion.state == "standby"]
+    clauses += [
+        f"{name} is {inclusion.text}" for name, inclusion in inclusions if inclusion.state == InclusionState.STANDBY
+    ]
     return "; ".join(clauses)

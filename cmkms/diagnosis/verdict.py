@@ -10,7 +10,14 @@ from cmkms.diagnosis.concerns import Concern
 from cmkms.diagnosis.findings import Findings
 from cmkms.diagnosis.outages import ISOLATING, NO_NODE, NO_RELAY, node_turned_away
 from cmkms.diagnosis.ranking import rank
-from cmkms.monitoring.chain_status import AWAITED_VOTES, ChainStatus, ReplicaHealth, RpcFailure
+from cmkms.monitoring.chain_status import (
+    AWAITED_VOTES,
+    ChainStatus,
+    GuardState,
+    InclusionState,
+    ReplicaHealth,
+    RpcFailure,
+)
 from cmkms.monitoring.miss_causes import MissCause, code_of
 from cmkms.monitoring.status import NodeStatus, ProblemStatus
 from cmkms.monitoring.summaries import group_by_text, name_some
@@ -163,7 +170,7 @@ def _stopped_replicas(case: Case, main_code: str) -> Verdict | None:
         return Verdict(Outcome.CUT_OFF, extent=f"so {here} is not signing")
     if case.obstacle is None:
         return None
-    could_others_sign = case.chain.guard.state == "armed" and count > case.chain.needed
+    could_others_sign = case.chain.guard.state == GuardState.ACTIVE and count > case.chain.needed
     if main_code in ISOLATING and could_others_sign:
         return Verdict(Outcome.CUT_OFF, extent=f"so {here} cannot tell whether the others are signing")
     if main_code == OthersSign.code:
@@ -198,10 +205,15 @@ def _absent_votes(case: Case) -> Verdict | None:
 def _signing(case: Case, main_code: str) -> Verdict:
     inclusion = case.chain.inclusion
     # Green needs evidence from the chain, and nothing to repair.
-    is_green = inclusion.state in {"included", "standby"} and main_code in {"", MissesShared.code}
+    is_green = inclusion.state in {InclusionState.INCLUDED, InclusionState.STANDBY} and main_code in {
+        "",
+        MissesShared.code,
+    }
     return Verdict(
         Outcome.CAN_SIGN,
         extent=case.chain.prospects,
         tone="good" if is_green else "doubt",
-        evidence="" if inclusion.state == "not-due" else inclusion.text,  # If no vote is due, a problem says why.
+        evidence=""
+        if inclusion.state == InclusionState.NOT_DUE
+        else inclusion.text,  # If no vote is due, a problem says why.
     )

@@ -4,6 +4,7 @@ Values are already in their JSON form, with times in RFC 3339 UTC and signatures
 """
 
 from collections.abc import Mapping
+from enum import StrEnum
 from typing import Final, Literal
 
 from msgspec import Struct, field
@@ -12,6 +13,7 @@ from cmkms.common.reports import KeyState, ProofReason, Stage
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.events import ConnectionPhase
 from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
@@ -52,20 +54,31 @@ class VerificationStatus(Struct, frozen=True):
     """How far a guard trusts its watermark, and how it decided the last vote that needed evidence."""
 
     trust: str
-    """One of "verified", "intact", "inherited", "maybe-restored" or "unproven"."""
+    """A `TrustState`."""
     height: int | None = None
     outcome: str | None = None
-    """One of "verify", "accept", "wait" or "skip". It is None if there was no such vote, as are the rest."""
+    """The filters' `Action`. It is None if there was no such vote, as are the rest."""
     rule: str | None = None
     """The name of the row of the decision table that applied."""
     reason: str | None = None
 
 
+class GuardState(StrEnum):
+    """A guard's state in the status. `describe_guard` names it for an operator."""
+
+    UNUSABLE = "refused"
+    NOT_ACTIVATED = "unborn"
+    ACTIVATING = "bound"
+    ACTIVE = "armed"
+    CHANGING_MEMBERSHIP = "moved"
+    """It has left its roster, and not yet joined another."""
+    DISABLED = "fused"
+
+
 class OwnGuardStatus(Struct, frozen=True):
     """A local guard and its watermark."""
 
-    state: str
-    """One of "armed", "bound", "moved", "unborn", "fused" or "refused". See `describe_guard`."""
+    state: GuardState
     path: str
     generation: int = 0
     file_id: str = field(name="nonce", default="")
@@ -86,9 +99,7 @@ class ConnectionStatus(Struct, frozen=True):
     """The connection to one node."""
 
     address: str
-    state: str
-    """One of "dialling", "waiting" (in the node's backlog), "handshaking", "connected" or "refused" (the node is on
-    another chain)."""
+    state: ConnectionPhase
     since: str
     detail: str = ""
     remote_id: str = ""
@@ -182,10 +193,20 @@ class RpcFailure(Struct, frozen=True):
         return f"rpc {self.endpoint}".rstrip()
 
 
+class InclusionState(StrEnum):
+    """Whether the validator's votes are known to reach the chain."""
+
+    INCLUDED = "included"
+    NOT_DUE = "not-due"
+    STANDBY = "standby"
+    UNCONFIRMED = "unconfirmed"
+    UNCHECKED = "unchecked"
+
+
 class Inclusion(Struct, frozen=True):
     """What is known about the votes reaching the chain."""
 
-    state: Literal["included", "not-due", "standby", "unconfirmed", "unchecked"]
+    state: InclusionState
     text: str
     height: int = 0
     """The latest final commit in which this replica has found the validator's precommit, or 0."""
@@ -195,7 +216,9 @@ class Inclusion(Struct, frozen=True):
     """Whether no new height has been signed for several blocks, although a vote may be due."""
 
 
-_NOT_OPEN: Final = Inclusion("unchecked", "inclusion is not checked, because the chain could not be opened")
+_NOT_OPEN: Final = Inclusion(
+    InclusionState.UNCHECKED, "inclusion is not checked, because the chain could not be opened"
+)
 
 
 class ValidatorNode(Struct, frozen=True):
@@ -322,7 +345,7 @@ class ChainStatus(Struct, frozen=True):
     @property
     def is_inactive(self) -> bool:
         """Whether this replica's guard has yet to be activated."""
-        return self.guard.state == "unborn"
+        return self.guard.state == GuardState.NOT_ACTIVATED
 
     @property
     def is_at_start_of_height(self) -> bool:
@@ -354,7 +377,7 @@ class ChainStatus(Struct, frozen=True):
     @property
     def is_on_standby(self) -> bool:
         """Whether its nodes are running the other side of a hard fork."""
-        return self.inclusion.state == "standby"
+        return self.inclusion.state == InclusionState.STANDBY
 
     @property
     def distinct_nodes(self) -> dict[str, str]:
@@ -385,7 +408,7 @@ class ChainStatus(Struct, frozen=True):
     def foreign_nodes(self) -> tuple[str, ...]:
         """A line for each node that asks for another chain's votes."""
         found = {node.address: node.complaint for node in self.nodes if node.complaint}
-        found |= {link.address: link.detail for link in self.connections if link.state == "refused"}
+        found |= {link.address: link.detail for link in self.connections if link.state == ConnectionPhase.WRONG_CHAIN}
         return tuple(f"{address}: {complaint}" for address, complaint in found.items())
 
     @property

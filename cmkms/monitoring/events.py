@@ -1,15 +1,27 @@
 """Local events for the log and metrics: raw-bytes and forwarded requests, and changes in node connections."""
 
+from enum import StrEnum
 from typing import Literal
 
 from msgspec import Struct
 
+from cmkms.common.reports import SignResult
 from cmkms.core.votes.names import ChainId
-
-RawBytesResult = Literal["signed", "refused", "gone"]
 
 ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
 """The outcome of a request forwarded to the leader: a signature, an error, "not the leader", or no valid response."""
+
+
+class ConnectionPhase(StrEnum):
+    """How far a connection to a node has come."""
+
+    DIALING = "dialling"
+    WAITING = "waiting"
+    """It is in the node's backlog."""
+    HANDSHAKING = "handshaking"
+    CONNECTED = "connected"
+    WRONG_CHAIN = "refused"
+    """It is connected, but the node is on another chain. Only the status makes this distinction."""
 
 
 class RawBytesEvent(Struct, frozen=True):
@@ -22,7 +34,7 @@ class RawBytesEvent(Struct, frozen=True):
     size: int
     """The length of the payload in bytes."""
     who: str
-    result: RawBytesResult
+    result: SignResult
     detail: str = ""
     seconds: float = 0.0
 
@@ -33,11 +45,10 @@ class ConnectionEvent(Struct, frozen=True):
     chain_id: ChainId
     address: str
     """The configured address."""
-    state: str
-    """One of "dialling", "waiting", "handshaking" or "connected"."""
+    state: ConnectionPhase
     reason: str = ""
     """A fixed label for the problem ("refused", "closed", "wrong_id" and so on), or empty. If the state is still
-    "connected", the connection survived the problem."""
+    `CONNECTED`, the connection survived the problem."""
     detail: str = ""
     """A human-readable description for the log."""
     remote_id: str = ""

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import NodeSeen, NodeState
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.problems import Problem
 from cmkms.problems.signing import (
@@ -133,7 +133,8 @@ def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: in
     if not nodes:
         return None
     awaited_by_replica = [
-        {node.address for node in seen if node.state == "waits" and node.seconds >= seconds} for seen in nodes.values()
+        {node.address for node in seen if node.state == NodeState.WAITING and node.seconds >= seconds}
+        for seen in nodes.values()
     ]
     awaited_by_all = set.intersection(*awaited_by_replica)
     return min(awaited_by_all, default=None)

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from cmkms.common.reports import Maintenance
+from cmkms.common.reports import Maintenance, RejectedBecause, SignResult
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
-from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus, GuardState
 from cmkms.monitoring.history_log import (
     BLOCKS,
     HEALTH,
@@ -55,7 +55,7 @@ _MAX_CHARS: Final = 1000
 MAX_FILE_BYTES: Final = MAX_ENTRIES * (6 * _MAX_CHARS + 256)
 """A size that no text can make the file exceed, since JSON needs at most six bytes per character."""
 
-_KINDS: Final[dict[str, Kind]] = {"armed": "good", "bound": "note"}
+_KINDS: Final[dict[str, Kind]] = {GuardState.ACTIVE: "good", GuardState.ACTIVATING: "note"}
 """The severity of an entry about a guard's new state. Any other state is a warning."""
 
 MAINTENANCE_SECONDS: Final = 24 * 3600
@@ -67,7 +67,7 @@ _CLOCKS_DIFFER_SECONDS: Final = 60
 _LAG_REPEAT_SECONDS: Final = 600.0
 """Minimum time without a refusal before a lagging node gets a new entry."""
 
-_SERIES: Final = frozenset({"sealed", "regression"})
+_SERIES: Final = frozenset({RejectedBecause.BLOCKED, RejectedBecause.REGRESSION})
 """The reasons for a refusal that share one entry, whatever the vote."""
 _COPY_SECONDS: Final = 60.0
 """How far apart two replicas' reports of one request can be."""
@@ -343,7 +343,7 @@ class History:
             state = describe_guard(guard.state)
             kind = _KINDS.get(guard.state, "doubt")
             # A peer cannot disable the local guard, but its membership changes cause the other states.
-            is_disabled = guard.state == "fused"
+            is_disabled = guard.state == GuardState.DISABLED
             topic = self._topic_of(after.id, if_local=LOCAL if is_disabled else MEMBERSHIP)
             self._note_chain(topic, guard.chain_id, kind, f"Guard on {after.id} for ", f": {state}{reason}")
 
@@ -376,14 +376,14 @@ class History:
             return
         chain_id = event.chain_id
         topic = self._topic_of(request.at, if_local=REQUESTS)
-        if event.result == "refused" and event.reason == "regression":
+        if event.result == SignResult.REFUSED and event.reason == RejectedBecause.REGRESSION:
             # One of two nodes may lag permanently, which is harmless, so record only the start of a series.
             previous_at = self._last_regression.get((topic, chain_id), -_LAG_REPEAT_SECONDS)
             self._last_regression[topic, chain_id] = request.when
             if request.when - previous_at < _LAG_REPEAT_SECONDS:
                 return
         # A node retries unanswered requests, so record each vote only once. Blocked heights share a single entry.
-        vote = None if event.reason == "sealed" else (event.kind, event.height, event.round)
+        vote = None if event.reason == RejectedBecause.BLOCKED else (event.kind, event.height, event.round)
         occurrences = self._repeat_filters[topic, chain_id].should_log((event.result, event.reason, vote), request.when)
         if occurrences == 1:
             self._note_request(request, topic)
@@ -394,7 +394,7 @@ class History:
         This replica's own report replaces a peer's, so that no peer can suppress it.
         """
         event = request.event
-        result = "signed" if event.is_signed else event.result
+        result = SignResult.SIGNED if event.is_signed else event.result
         about = event.chain_id, result, event.reason, None if event.reason in _SERIES else event.hrs
         earlier = self._request_entries.get(about)
         if earlier and earlier.entry.topic != topic and self._clock() - earlier.when < _COPY_SECONDS:
@@ -480,13 +480,13 @@ def _describe_request(request: CompletedRequest) -> _RequestText:
     """Return the text for a request that was refused, not answered or answered late."""
     event = request.event
     vote = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
-    if event.result == "refused" and event.reason == "sealed":
+    if event.result == SignResult.REFUSED and event.reason == RejectedBecause.BLOCKED:
         # These heights are blocked on purpose.
         return _RequestText("note", "Refused for ", event.chain_id, f": {event.detail}")
-    if event.result == "refused":
-        kind: Kind = "doubt" if event.reason == "regression" else "bad"
+    if event.result == SignResult.REFUSED:
+        kind: Kind = "doubt" if event.reason == RejectedBecause.REGRESSION else "bad"
         return _RequestText(kind, "Refused: ", vote, f": {event.detail or event.reason}")
-    if event.result == "gone":
+    if event.result == SignResult.ABANDONED:
         reason = event.detail or "the node hung up"
         return _RequestText("bad", "No signature: ", f"{vote} within {event.seconds:.1f} s", f": {reason}")
     return _RequestText("doubt", "Late: ", f"{vote} was signed after {duration(request.waited)}")

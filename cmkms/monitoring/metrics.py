@@ -9,14 +9,21 @@ from typing import Final, get_args
 
 from prometheus_client import CollectorRegistry, Metric, ProcessCollector, disable_created_metrics, generate_latest
 
-from cmkms.common.reports import OTHER_NODE, SignEvent, SignKind, SignResult
+from cmkms.common.reports import RejectedBecause, SignEvent, SignKind, SignResult
 from cmkms.common.steps import Steps
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.events import ConnectionEvent, ForwardResult, RawBytesEvent
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase, ForwardResult, RawBytesEvent
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.series import Counters, Histograms, gauge_lines
 
-DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", OTHER_NODE)
+DOUBLE_SIGN_REASONS: Final = (
+    RejectedBecause.CONFLICT,
+    RejectedBecause.REGRESSION,
+    RejectedBecause.BLOCKED,
+    RejectedBecause.TIMESTAMP_DIFFERS,
+    SignKind.PROPOSAL,
+    RejectedBecause.OTHER_NODE,
+)
 """Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
 
 
@@ -91,9 +98,9 @@ class Metrics:
 
     def begin_at_zero(self, *chains: ChainId) -> None:
         """Initialize all known series to 0, because Prometheus's `increase` misses a series that starts at 1."""
-        kinds = get_args(SignKind)
+        kinds = SignKind
         initial: Mapping[Counters | Histograms, Iterable[tuple[str, ...]]] = {
-            self._requests: product(chains, kinds, get_args(SignResult)),
+            self._requests: product(chains, kinds, SignResult),
             self._prevented: product(chains, DOUBLE_SIGN_REASONS),
             self._missed_blocks: product(chains, MissCause),
             self._forwarded: product(chains, get_args(ForwardResult)),
@@ -111,7 +118,7 @@ class Metrics:
         self._requests.increment(event.chain_id, event.kind, event.result)
         if event.is_signed and not was_held:
             self._sign_seconds.observe(event.seconds, event.kind)
-        elif event.result == "refused" and event.label in DOUBLE_SIGN_REASONS:
+        elif event.result == SignResult.REFUSED and event.label in DOUBLE_SIGN_REASONS:
             self._prevented.increment(event.chain_id, event.label)
 
     def missed_block(self, chain_id: ChainId, cause: MissCause) -> None:
@@ -120,11 +127,11 @@ class Metrics:
     def raw_bytes(self, event: RawBytesEvent) -> None:
         """Count a request to sign raw bytes, and record its latency if it was signed."""
         self._raw_bytes.increment(event.chain_id, event.unique_id, event.result)
-        if event.result == "signed":
+        if event.result == SignResult.SIGNED:
             self._sign_seconds.observe(event.seconds, "raw_bytes")
 
     def connection(self, event: ConnectionEvent) -> None:
-        if event.reason and event.state != "connected":
+        if event.reason and event.state != ConnectionPhase.CONNECTED:
             self._reconnects.increment(event.chain_id, event.address, event.reason)
 
     def guard_fsync(self, chain_id: ChainId, seconds: float) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from cmkms.common.reports import OTHER_NODE, Stage
+from cmkms.common.reports import RejectedBecause, SignKind, Stage
 from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Timeline, describe_stages
 from cmkms.monitoring.times import short_duration
 
@@ -54,7 +54,13 @@ class Cause(NamedTuple):
     """Whether a fast chain inflicts it on healthy validators too."""
 
 
-_CONFLICTS: Final = ("conflict", "regression", "split", "held", OTHER_NODE)
+_CONFLICTS: Final = (
+    RejectedBecause.CONFLICT,
+    RejectedBecause.REGRESSION,
+    RejectedBecause.SPLIT,
+    RejectedBecause.TIMESTAMP_DIFFERS,
+    RejectedBecause.OTHER_NODE,
+)
 CAUSES: Final[Mapping[MissCause, Cause]] = {
     MissCause.NODE_SILENT: Cause("the node never asked for the vote"),
     MissCause.NODE_LATE: Cause("the node asked for the vote too late", may_be_shared=True),
@@ -62,15 +68,21 @@ CAUSES: Final[Mapping[MissCause, Cause]] = {
     MissCause.NO_NODE: Cause("no node was connected", (Stage.CONNECTION,)),
     MissCause.NODE_LINK: Cause("the link between the signer and the node was slow or down", (Stage.NODE_LINK,)),
     MissCause.OTHER_CHAIN: Cause("the node asked for another chain", (Stage.CHAIN_ID,), ("unknown_chain",)),
-    MissCause.TOO_HIGH: Cause("the height was too far above the last signed one", (), ("ceiling",), is_general=True),
+    MissCause.TOO_HIGH: Cause(
+        "the height was too far above the last signed one", (), (RejectedBecause.CEILING,), is_general=True
+    ),
     MissCause.NO_QUORUM: Cause("there was no quorum", (Stage.QUORUM,), is_general=True),
     MissCause.SLOW_REPLICAS: Cause("the replicas were slow to respond", (Stage.GUARDS, Stage.LEADER), is_general=True),
     MissCause.MEMBERSHIP: Cause("a membership change held the vote", (Stage.MEMBERSHIP,), is_general=True),
-    MissCause.VERIFICATION: Cause("guard verification held or skipped the vote", (Stage.VERIFICATION,), ("sealed",)),
-    MissCause.KEY_STORE: Cause("the key store was slow or failed", (Stage.KEY_STORE,), ("internal",)),
+    MissCause.VERIFICATION: Cause(
+        "guard verification held or skipped the vote", (Stage.VERIFICATION,), (RejectedBecause.BLOCKED,)
+    ),
+    MissCause.KEY_STORE: Cause("the key store was slow or failed", (Stage.KEY_STORE,), (RejectedBecause.INTERNAL,)),
     MissCause.DISK: Cause("a disk was slow or failed", (Stage.DISK, Stage.FAILED_DISK)),
     MissCause.CONFLICT: Cause("double-sign protection refused the vote", (Stage.CUSTODY,), _CONFLICTS, is_general=True),
-    MissCause.UNKNOWN: Cause("the cause is unknown", (Stage.PROCESSING,), ("undecodable",), is_general=True),
+    MissCause.UNKNOWN: Cause(
+        "the cause is unknown", (Stage.PROCESSING,), (RejectedBecause.UNDECODABLE,), is_general=True
+    ),
 }
 CAUSE_OF: Final = {stage: cause for cause, row in CAUSES.items() for stage in row.stages}
 _REFUSALS: Final = {reason: cause for cause, row in CAUSES.items() for reason in row.refusals}
@@ -122,7 +134,7 @@ class Commit(NamedTuple):
 
 def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[MissCause, str]:
     """Return why the block at `height` lacks our precommit. `commit` is None if no node has shown that block."""
-    votes = [vote for vote in evidence.requests if vote.event.height == height and vote.event.kind != "proposal"]
+    votes = [vote for vote in evidence.requests if vote.event.height == height and vote.event.kind != SignKind.PROPOSAL]
     commit = commit or _estimate_commit(height, votes, evidence)
     if commit is None:
         return _UNRECORDED
@@ -137,7 +149,7 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[M
 
 def _first_signed_precommit(votes: list[CompletedRequest], commit: Commit) -> CompletedRequest | None:
     """Return the first precommit that a node received in the commit's round, or in any round if that is unknown."""
-    precommits = [vote for vote in votes if vote.event.kind == "precommit" and vote.event.is_signed]
+    precommits = [vote for vote in votes if vote.event.kind == SignKind.PRECOMMIT and vote.event.is_signed]
     if commit.round is not None:
         precommits = [vote for vote in precommits if vote.event.round == commit.round]
     return min(precommits, key=lambda vote: vote.received_at, default=None)
@@ -150,7 +162,7 @@ def _last_costly_refusal(votes: list[CompletedRequest], commit: Commit) -> Compl
             continue
         if vote.asked_at >= commit.deadline:
             continue  # The request came too late anyway.
-        if vote.event.kind != "precommit" and vote.event.is_routine_refusal:
+        if vote.event.kind != SignKind.PRECOMMIT and vote.event.is_routine_refusal:
             continue  # Another of the validator's nodes got this prevote.
         return vote
     return None
@@ -187,7 +199,7 @@ def _is_behind(height: int, commit: Commit, evidence: Evidence) -> bool:
     """Return True if the node, which may have yet to ask for this vote, has recently been late for an earlier one."""
     for request in evidence.requests:
         # Prevotes do not count, because a node that has lost its peers still prevotes nil after a timeout.
-        if request.event.kind == "precommit" and request.event.height <= height:
+        if request.event.kind == SignKind.PRECOMMIT and request.event.height <= height:
             # Estimate the deadline of that earlier block. Limiting the distance excludes requests from long ago.
             blocks_earlier = min(height - request.event.height, _LAGGING_BLOCKS)
             earlier_deadline = commit.deadline - blocks_earlier * commit.block_seconds

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
+from cmkms.common.reports import SignEvent, SignKind
 from cmkms.monitoring.miss_causes import UNPROVEN, Commit, MissCause, attribute, describe, grace_seconds
 from cmkms.monitoring.on_chain import HEIGHTS, Block, OnChain, Presence, Tip, estimate_block_seconds, is_reset
 from cmkms.monitoring.timeline import REACH_LAG_SECONDS, Evidence
@@ -238,9 +238,9 @@ class MissedBlocks:
                 self.forget_blocks()
         self.was_reset = False
         self.requested(event.height)
-        if event.kind == "proposal":
+        if event.kind == SignKind.PROPOSAL:
             self._proposed.append((event.height, event.round))
-        if event.kind != "precommit":
+        if event.kind != SignKind.PRECOMMIT:
             return
         self._signed_at.append((event.height, now))
         if waited < grace_seconds(block_seconds=None) and event.height in self._in_time:
@@ -387,7 +387,7 @@ class MissedBlocks:
         offsets = [*self._tip_delays]
         for request in evidence.requests:
             event = request.event
-            if event.kind != "precommit" or not event.is_signed:
+            if event.kind != SignKind.PRECOMMIT or not event.is_signed:
                 continue
             block = self.shown.get(event.height)
             if block is not None and block.time is not None and block.round == event.round:

@@ -8,7 +8,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable
 from typing import Final
 
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import NodeSeen, NodeState
 
 RESTART_WINDOW_SECONDS: Final = 300.0
 """How long a restart is remembered."""
@@ -27,7 +27,7 @@ class NodeRestarts:
 
     def observe(self, node: str, views: Iterable[NodeSeen], now: float) -> None:
         """Take a sample of the replicas' connections to a node. Call this every second."""
-        oldest = max((view.seconds for view in views if view.state != "away"), default=None)
+        oldest = max((view.seconds for view in views if view.state != NodeState.AWAY), default=None)
         if oldest is None:
             return  # A restart counts once the node is back.
         if oldest > _NEW_SECONDS:

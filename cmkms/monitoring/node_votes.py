@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent
+from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, SignKind
 
 _WINDOW_SECONDS: Final = 120.0
 """How long a round is remembered, so that a crash loop adds up even if the node votes between its crashes."""
@@ -90,7 +90,7 @@ class NodeVotes:
 
     def add(self, event: SignEvent, listed: Collection[str], when: float) -> None:
         """Record a request. `listed` has the addresses of the validator's nodes."""
-        if event.kind == "proposal" or event.who not in listed:
+        if event.kind == SignKind.PROPOSAL or event.who not in listed:
             return
         round_ = self._rounds.get((event.height, event.round))
         if round_ is None:
@@ -99,7 +99,7 @@ class NodeVotes:
         round_.askers.add(event.who)
         if event.is_signed:
             round_.signed_for.add(event.who)
-        nil_vote = Weakness.NIL_PREVOTE if event.kind == "prevote" else Weakness.NIL_PRECOMMIT
+        nil_vote = Weakness.NIL_PREVOTE if event.kind == SignKind.PREVOTE else Weakness.NIL_PRECOMMIT
         round_.compare(event.who, nil_vote, is_weak=not event.block_hash)
         if event.reason in {EMPTY_EXTENSION, FULL_EXTENSION}:
             round_.compare(event.who, Weakness.EMPTY_EXTENSION, is_weak=event.reason == EMPTY_EXTENSION)

@@ -19,7 +19,9 @@ from cmkms.common.reports import (
     Delays,
     LinkReport,
     Reach,
+    RejectedBecause,
     SignEvent,
+    SignResult,
     SpanReport,
     Stage,
     Stall,
@@ -279,7 +281,9 @@ class RecentActivity:
         # The node has waited since its first attempt, if that went unanswered.
         waiting_since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
         waited = now - waiting_since
-        if event.result == "gone" or event.reason == "sealed":  # The node gave up, or the height was skipped.
+        if (
+            event.result == SignResult.ABANDONED or event.reason == RejectedBecause.BLOCKED
+        ):  # The node gave up, or the height was skipped.
             self.blocks[event.chain_id].requested(event.height)
         elif event.is_signed:
             self.blocks[event.chain_id].signed(event, waited, now, is_hearsay=member != self._me)

@@ -4,7 +4,7 @@ from collections import defaultdict, deque
 from operator import itemgetter
 from typing import Final
 
-from cmkms.common.reports import OTHER_NODE, LinkReport, SignEvent
+from cmkms.common.reports import LinkReport, RejectedBecause, SignEvent
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.node_restarts import NodeRestarts
@@ -52,7 +52,7 @@ class RecentNodes:
 
     def add_request(self, member: str, event: SignEvent) -> None:
         """Record the height that a node has requested from `member`."""
-        if event.reason != OTHER_NODE:
+        if event.reason != RejectedBecause.OTHER_NODE:
             self.leading_height[event.chain_id] = event.height
         heights = self.heights[event.chain_id]
         sources = self._height_sources[event.chain_id]

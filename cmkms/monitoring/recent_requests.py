@@ -6,6 +6,7 @@ from math import inf
 from operator import attrgetter
 from typing import Final
 
+from cmkms.common.reports import RejectedBecause, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.eviction import to_evict_by_counts
 from cmkms.monitoring.timeline import CompletedRequest
@@ -46,9 +47,9 @@ class RecentRequests:
     def add(self, request: CompletedRequest, waiting_since: float) -> None:
         """Record a request whose node has been waiting, including any earlier attempts, since `waiting_since`."""
         chain_id = request.event.chain_id
-        if request.event.result == "gone":
+        if request.event.result == SignResult.ABANDONED:
             self._unanswered[chain_id] = waiting_since, request.when
-        elif request.event.is_signed and request.event.reason != "sealed":
+        elif request.event.is_signed and request.event.reason != RejectedBecause.BLOCKED:
             self._unanswered.pop(chain_id, None)
         requests = self._requests.setdefault(chain_id, deque())
         requests.append(request)
@@ -104,7 +105,7 @@ class RecentRequests:
         if any(request.event.is_signed and request.event.hrs >= last.event.hrs for request in requests):
             return None
         # A node repeats a request that timed out, but never one that was refused.
-        was_refused = last.event.result == "refused"
+        was_refused = last.event.result == SignResult.REFUSED
         has_stopped_retrying = self._clock() - last.when > _NODE_RETRY_SECONDS
         return last if was_refused or has_stopped_retrying else None
 

@@ -8,14 +8,14 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from cmkms.common.reports import SignEvent
-from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
+from cmkms.common.reports import RejectedBecause, SignEvent, SignResult
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase, RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.timeline import LATE_SECONDS
 
-_ALARMS: Final = frozenset({"conflict", "ceiling"})
+_ALARMS: Final = frozenset({RejectedBecause.CONFLICT, RejectedBecause.CEILING})
 """Refusals logged as errors: a prevented double-sign, and a height so high that it would exhaust the key."""
 
 _HASH_PREFIX_BYTES: Final = 4
@@ -56,7 +56,7 @@ class RequestLog:
         """Record a sign request, whatever its result. One that `was_held` on purpose does not count as slow."""
         self._metrics.sign_request(event, was_held=was_held)
         node = self._nodes[event.chain_id, event.who]
-        if event.result == "gone":
+        if event.result == SignResult.ABANDONED:
             node.is_unanswered = True
         elif node.is_unanswered:
             node.is_unanswered = False
@@ -65,7 +65,7 @@ class RequestLog:
             )
         times = 1
         suppressed = 0
-        if event.result != "signed":
+        if event.result != SignResult.SIGNED:
             # Rate-limit these, so that a faulty node cannot fill the disk.
             key = (event.result, event.reason, event.step, event.height, event.round, event.block_hash)
             times = node.requests.should_log(key, self._clock())
@@ -107,7 +107,7 @@ class RequestLog:
         times = repeats.should_log((event.unique_id, event.result, event.detail), self._clock())
         if not times:
             return
-        write = self._log.info if event.result == "signed" else self._log.warning
+        write = self._log.info if event.result == SignResult.SIGNED else self._log.warning
         write(
             f"raw bytes {event.result}",
             chain=event.chain_id,
@@ -127,13 +127,13 @@ class RequestLog:
         if event.remote_id:
             fields["remote_id"] = event.remote_id
         if event.reason:  # There was a problem, which the connection may have survived.
-            repeats = node.errors if event.state == "connected" else node.outages
+            repeats = node.errors if event.state == ConnectionPhase.CONNECTED else node.outages
             # In an outage the node hangs up in several ways, which all count as one event.
             kind = "unanswered" if node.is_unanswered else event.reason
             if times := repeats.should_log(kind, self._clock()):
                 details = fields | _detail(event)
                 self._log.warning(f"validator connection: {event.reason}", reason=event.reason, times=times, **details)
-        elif event.state != "connected":
+        elif event.state != ConnectionPhase.CONNECTED:
             self._log.debug("validator connection", state=event.state, **fields)
         elif not node.is_unanswered:  # In an outage, the node reconnects every 5 s, which is not a recovery.
             logged_outages = node.outages.resolve()

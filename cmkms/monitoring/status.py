@@ -9,11 +9,13 @@ from typing import Any, Final
 from msgspec import Raw, Struct, field, json, to_builtins
 from msgspec.structs import asdict, replace
 
+from cmkms.common.reports import TrustState
 from cmkms.common.steps import Steps, finish
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.chain_status import ChainStatus, ConnectionStatus
+from cmkms.monitoring.chain_status import ChainStatus, ConnectionStatus, GuardState
+from cmkms.monitoring.events import ConnectionPhase
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.verdict import Tone
 from cmkms.problems import Problem, Remedy
@@ -28,11 +30,11 @@ class LeaseStatus(Struct, frozen=True):
 
 
 class PeerGuardStatus(Struct, frozen=True):
-    """A peer's guard, as the peer reports it. `state` is as in `OwnGuardStatus`; `reason` is why it is not ready."""
+    """A peer's guard, as the peer reports it. `reason` is why it is not ready."""
 
     chain_id: str
     """The guard's key ID, which `StatusReporter` replaces with the chain ID."""
-    state: str
+    state: GuardState
     generation: int
     sequence: int
     height: int
@@ -71,13 +73,15 @@ class PeerStatus(Struct, frozen=True):
         return f"not connected: {self.detail}" if self.detail else "not connected"
 
 
-_GUARD_STATES: Final = {
-    "armed": "active",
-    "unborn": "not activated",
-    "bound": "activating",
-    "moved": "changing membership",
-    "fused": "disabled",
-    "refused": "unusable",
+_COMPLETE: Final = frozenset({TrustState.VERIFIED, TrustState.INTACT})
+"""The states of a guard that has lost no votes."""
+_GUARD_STATES: Final[dict[str, str]] = {
+    GuardState.ACTIVE: "active",
+    GuardState.NOT_ACTIVATED: "not activated",
+    GuardState.ACTIVATING: "activating",
+    GuardState.CHANGING_MEMBERSHIP: "changing membership",
+    GuardState.DISABLED: "disabled",
+    GuardState.UNUSABLE: "unusable",
 }
 
 
@@ -155,7 +159,8 @@ class NodeStatus(Struct, frozen=True):
         if not all(replica.connected for replica in self.replicas):
             return set()
         inactive_by_replica = [
-            {guard.chain_id for guard in replica.guards if guard.state == "unborn"} for replica in self.replicas
+            {guard.chain_id for guard in replica.guards if guard.state == GuardState.NOT_ACTIVATED}
+            for replica in self.replicas
         ]
         return set.intersection(*inactive_by_replica)
 
@@ -166,7 +171,12 @@ class NodeStatus(Struct, frozen=True):
     @property
     def replicas(self) -> tuple[PeerStatus, ...]:
         """All replicas in the same form, starting with this one."""
-        served = {link.address for chain in self.chains for link in chain.connections if link.state == "connected"}
+        served = {
+            link.address
+            for chain in self.chains
+            for link in chain.connections
+            if link.state == ConnectionPhase.CONNECTED
+        }
         guards = tuple(map(_as_peer_guard, self.chains))
         own = PeerStatus(
             self.id, address="", connected=True, since="", release=self.version, guards=guards, nodes=len(served)
@@ -181,10 +191,10 @@ class NodeStatus(Struct, frozen=True):
 
     def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Tone, str]:
         """Return the severity and a description of this replica's connection to a node."""
-        if node.state == "connected":
+        if node.state == ConnectionPhase.CONNECTED:
             relay = f" through a relay that prefers {node.relay}" if node.relay else ""
             return "good", f"served by this replica{relay}, {node.requests} requests"
-        if node.state != "waiting":
+        if node.state != ConnectionPhase.WAITING:
             return ("bad", node.detail) if node.detail else ("doubt", "no requests yet")
         seems_to_use_other_signer = node.address == chain.elsewhere
         if chain.served and not seems_to_use_other_signer:
@@ -198,7 +208,7 @@ class NodeStatus(Struct, frozen=True):
             (guard.chain_id, f"{replica.id}: guard for {guard.chain_id} is active, but needs attention: {guard.reason}")
             for replica in self.replicas
             for guard in replica.guards
-            if guard.state == "armed" and guard.reason
+            if guard.state == GuardState.ACTIVE and guard.reason
         )
 
 
@@ -213,7 +223,7 @@ def _as_peer_guard(chain: ChainStatus) -> PeerGuardStatus:
         guard.round,
         guard.step,
         reason=guard.fuse.reason if guard.fuse else guard.reason,
-        may_have_lost_votes=guard.verification is not None and guard.verification.trust not in {"verified", "intact"},
+        may_have_lost_votes=guard.verification is not None and guard.verification.trust not in _COMPLETE,
     )
 
 

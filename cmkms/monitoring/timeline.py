@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent, Stage
+from cmkms.common.reports import SignEvent, SignKind, Stage
 from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.times import short_duration
 
@@ -112,7 +112,7 @@ class CompletedRequest(Struct, frozen=True):
     @property
     def began_at(self) -> float:
         """When the node began to wait. Before a prevote, it spends one more round trip to request the public key."""
-        return self.asked_at - self.round_trip if self.event.kind == "prevote" else self.asked_at
+        return self.asked_at - self.round_trip if self.event.kind == SignKind.PREVOTE else self.asked_at
 
     @property
     def received_at(self) -> float:

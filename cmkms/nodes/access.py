@@ -9,6 +9,7 @@ from collections.abc import Collection
 from typing import Final
 
 from cmkms.common.access import NodeAccess, Reception
+from cmkms.common.reports import NodeState
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId, KeyId, signs_for
 from cmkms.nodes.connection import Connector, NodeConnection
@@ -66,7 +67,7 @@ def access_over(link: NodeLink, chain_ids: Collection[ChainId], voted_height: in
     if link.rejection is not None:
         return NodeAccess(address, Reception.NOT_LISTED, relay_id=link.remote_id)
     seen = link.seen(link.caller.chain_id)
-    if seen.state == "waits" and seen.seconds >= _WAITING_SECONDS:
+    if seen.state == NodeState.WAITING and seen.seconds >= _WAITING_SECONDS:
         return NodeAccess(address, Reception.WAITING, relay_id=known_relay)
     if link.connection is not None and link.connection.complaint:
         return NodeAccess(address, Reception.UNREACHABLE, link.connection.complaint, relay_id=known_relay)

@@ -14,12 +14,13 @@ from typing import Final, NamedTuple, Protocol, cast
 
 from msgspec import Struct
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.common.tcp import kernel_round_trip, kernel_silence
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError, PeerError
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
-from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase
 from cmkms.monitoring.link_watch import Pulse
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import HUNG_UP, ConnectionProblem, ConnectionProblemKind, from_lost_connection
@@ -45,7 +46,6 @@ from cmkms.privval.session import (
     ValidatorSession,
 )
 from cmkms.problems.network import RelayRejects
-from cmkms.signing.answers import RejectedBecause
 
 HANDSHAKE_SECONDS: Final = 5.0
 """The time allowed from the node's first byte to its proof of identity. CometBFT allows 5 s per read.
@@ -158,7 +158,7 @@ class NodeConnection(asyncio.Protocol):
         self._last_data_at = 0.0
         self._close_reason: ConnectionProblem | None = None
         self.ended: asyncio.Future[ConnectionProblem] = self._loop.create_future()
-        self.state = "waiting"
+        self.state = ConnectionPhase.WAITING
         self.since = Moment.now()
         self.remote_id = ""
         self.requests = 0
@@ -189,7 +189,7 @@ class NodeConnection(asyncio.Protocol):
         self._received_at = time.perf_counter()
         self._last_data_at = self._loop.time()
         self._queued_bytes = self._queued_bytes + len(data) if self._queued_requests else 0
-        if self.state == "waiting" and self.address.scheme != "unix":
+        if self.state == ConnectionPhase.WAITING and self.address.scheme != "unix":
             self._start_handshake_timer()
         try:
             for event in self._session.receive(data):
@@ -246,7 +246,7 @@ class NodeConnection(asyncio.Protocol):
         # sends them even if the relay has hung.
         if not self.relay:
             silence = min(silence, kernel_silence(self._transport))
-        is_served = self.state == "connected" and not self.complaint
+        is_served = self.state == ConnectionPhase.CONNECTED and not self.complaint
         served_since = self.since.monotonic if is_served else None
         return Pulse(silence, self._name, served_since, bool(self.relay))
 
@@ -268,7 +268,7 @@ class NodeConnection(asyncio.Protocol):
     def _start(self) -> None:
         if greeting := self._session.start():
             self._write(greeting)
-        self._set_state("waiting")
+        self._set_state(ConnectionPhase.WAITING)
 
     def _serve(self, request: Request) -> None:
         """Handle any request except a ping, by responding now or by setting `_pending` until a response is ready."""
@@ -336,7 +336,7 @@ class NodeConnection(asyncio.Protocol):
             self.relay = request.relay
             self.relay_quorum = request.quorum
             self.relay_list = request.list_digest
-        if self.state != "connected":
+        if self.state != ConnectionPhase.CONNECTED:
             self._set_connected()
         match request:
             case PingRequest(relay=relay):
@@ -366,7 +366,7 @@ class NodeConnection(asyncio.Protocol):
     # ----------------------------------------------------------------------------------------------------------- states
 
     def _start_handshake_timer(self) -> None:
-        self._set_state("handshaking")
+        self._set_state(ConnectionPhase.HANDSHAKING)
         timeout = ConnectionProblem(
             ConnectionProblemKind.HANDSHAKE_TIMEOUT, f"the handshake did not complete within {HANDSHAKE_SECONDS:.0f} s"
         )
@@ -381,7 +381,7 @@ class NodeConnection(asyncio.Protocol):
 
     def _set_connected(self) -> None:
         self._last_data_at = self._loop.time()
-        self._set_state("connected")
+        self._set_state(ConnectionPhase.CONNECTED)
         self._watch_silence()
 
     def _watch_silence(self) -> None:
@@ -395,7 +395,7 @@ class NodeConnection(asyncio.Protocol):
         delay = max(1.0, SILENCE_SECONDS - quiet)
         self._timer = self._loop.call_later(delay, self._watch_silence)
 
-    def _set_state(self, state: str) -> None:
+    def _set_state(self, state: ConnectionPhase) -> None:
         self.state = state
         self.since = Moment.now()
         event = ConnectionEvent(self._caller.chain_id, self._name, state, remote_id=self.remote_id)

@@ -19,7 +19,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ConnectionStatus
-from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, Moment, NodeConnection
 from cmkms.nodes.connection_errors import HUNG_UP, ConnectionProblem, ConnectionProblemKind, from_os_error
@@ -40,7 +40,11 @@ DIAL_SECONDS: Final = 3.0
 _REJECTED_SECONDS: Final = 2.0
 """A connection that ends this soon without a request was rejected. One in a node's backlog stays open."""
 
-_REPORTED_STATES: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
+_REPORTED_STATES: Final[Mapping[ConnectionPhase, NodeState]] = {
+    ConnectionPhase.DIALING: NodeState.AWAY,
+    ConnectionPhase.WRONG_CHAIN: NodeState.AWAY,
+    ConnectionPhase.CONNECTED: NodeState.SERVED,
+}
 
 
 def redial_delay(now: float, fraction: float, bounds: tuple[float, float]) -> float:
@@ -61,7 +65,7 @@ def _is_usable(connection: NodeConnection) -> bool:
 
     A node that rejects a connection does so quickly, so one that stays open without a response is a standby.
     """
-    is_standby = connection.state == "waiting" and connection.since.age >= _REJECTED_SECONDS
+    is_standby = connection.state == ConnectionPhase.WAITING and connection.since.age >= _REJECTED_SECONDS
     return not connection.complaint and (connection.requests > 0 or is_standby)
 
 
@@ -103,7 +107,7 @@ class NodeLink:
                     had_connection = False
                 self._problem = problem
                 event = ConnectionEvent(
-                    self.caller.chain_id, self._name, "dialling", problem.kind.value, problem.detail
+                    self.caller.chain_id, self._name, ConnectionPhase.DIALING, problem.kind.value, problem.detail
                 )
                 self.caller.observer.connection(event)
                 seconds = redial_delay(loop.time(), self._random.random(), self._update_redial_bounds())
@@ -126,7 +130,7 @@ class NodeLink:
 
     @property
     def is_served(self) -> bool:
-        return self.connection is not None and self._state == "connected"
+        return self.connection is not None and self._state == ConnectionPhase.CONNECTED
 
     @property
     def remote_id(self) -> str:
@@ -185,11 +189,11 @@ class NodeLink:
         """The node's state, as reported to other replicas."""
         connection = self.connection
         since = self._dialing_since if connection is None else connection.since
-        state = _REPORTED_STATES.get(self._state, "waits")
+        state = _REPORTED_STATES.get(self._state, NodeState.WAITING)
         # A node that rejects every connection is reported as away since the first rejection. Otherwise, each new
         # attempt would restart the age, and would look like a standby connection until it is rejected too.
         if self._rejected_since is not None and not self._has_usable_connection:
-            state = "away"
+            state = NodeState.AWAY
             since = self._rejected_since
         return NodeSeen(chain_id, self._name, state, int(since.age))
 
@@ -233,7 +237,9 @@ class NodeLink:
     def _dialing_status(self, since: str) -> ConnectionStatus:
         """Return the status while there is no connection, with the most informative reason that is known."""
         reason = self._problem.kind.value if self._problem else ""
-        status = ConnectionStatus(self._name, "dialling", since, requests=self._past_request_count, reason=reason)
+        status = ConnectionStatus(
+            self._name, ConnectionPhase.DIALING, since, requests=self._past_request_count, reason=reason
+        )
         # A node that was refused its key exits, so that complaint is the cause of any dial error that follows it.
         previous = self._previous_connection
         if previous and previous.complaint:
@@ -243,10 +249,10 @@ class NodeLink:
         return status
 
     @property
-    def _state(self) -> str:
+    def _state(self) -> ConnectionPhase:
         if self.connection is None:
-            return "dialling"
-        return "refused" if self.connection.complaint else self.connection.state
+            return ConnectionPhase.DIALING
+        return ConnectionPhase.WRONG_CHAIN if self.connection.complaint else self.connection.state
 
     async def _connect_once(self) -> ConnectionProblem:
         """Dial unless there is a connection already, and return why it ended. Raises `OSError` if the dial fails."""

@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.common.binary import inert
-from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, SignKind, SignResult
+from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, RejectedBecause, SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.core.votes.values import Proposal, SignedMsgType, Vote
@@ -18,7 +18,7 @@ from cmkms.privval.messages import (
     encode_signed_proposal_response,
     encode_signed_vote_response,
 )
-from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Answer, Rejected, Signed
 
 ERROR_CODE: Final = 0
 """The error code that CometBFT's own signer sends (`privval/signer_requestHandler.go`).
@@ -31,7 +31,7 @@ OTHER_NODE_CODE: Final = 1
 _MAX_SHOWN_CHAIN_ID: Final = 50
 """`MaxChainIDLen` in CometBFT's `types/genesis.go`. A peer may send a longer chain ID, which we truncate."""
 
-_STEPS: Final[dict[SignKind, int]] = {"proposal": 1, "prevote": 2, "precommit": 3}
+_STEPS: Final[dict[SignKind, int]] = {SignKind.PROPOSAL: 1, SignKind.PREVOTE: 2, SignKind.PRECOMMIT: 3}
 
 
 def encode_answer(
@@ -66,30 +66,28 @@ def sign_event(
     request: SignVoteRequest | SignProposalRequest, answer: Answer | None, chain_id: ChainId, who: str, seconds: float
 ) -> SignEvent:
     """Return the event for a finished request. `answer` is None if the node disconnected first."""
-    kind: SignKind
     message: Vote | Proposal
     if isinstance(request, SignVoteRequest):
         message = request.vote
-        kind = "prevote" if request.vote.type is SignedMsgType.PREVOTE else "precommit"
+        kind = SignKind.PREVOTE if request.vote.type is SignedMsgType.PREVOTE else SignKind.PRECOMMIT
     else:
         message = request.proposal
-        kind = "proposal"
-    result: SignResult
+        kind = SignKind.PROPOSAL
     reason = ""
     detail = ""
     match answer:
         case Signed(replayed=replayed):
-            result = "replayed" if replayed else "signed"
+            result = SignResult.REPLAYED if replayed else SignResult.SIGNED
             if answer.extension_signature and isinstance(message, Vote):
                 reason = FULL_EXTENSION if message.extension else EMPTY_EXTENSION
         case Rejected():
-            result = "refused"
+            result = SignResult.REFUSED
             reason = answer.because.value
             detail = answer.description
             if answer.because is RejectedBecause.UNKNOWN_CHAIN:
                 detail = describe_wrong_chain(request.chain_id, chain_id)
-        case None:
-            result = "gone"
+        case _:
+            result = SignResult.ABANDONED
     return SignEvent(
         chain_id=chain_id,
         kind=kind,

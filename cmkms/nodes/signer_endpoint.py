@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
+from cmkms.common.reports import RejectedBecause, SignEvent, SignResult
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.observation import ChainObservation
@@ -16,7 +16,7 @@ from cmkms.core.guard.roster import MAX_ROSTER_MEMBERS, Roster
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey
-from cmkms.monitoring.events import RawBytesEvent, RawBytesResult
+from cmkms.monitoring.events import RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
 from cmkms.nodes.connection import Connector, NodeConnection
@@ -46,7 +46,7 @@ from cmkms.privval.messages import (
     with_held_seconds,
 )
 from cmkms.problems.network import OldMembership
-from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
+from cmkms.signing.answers import UNSIGNABLE, Answer
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.raw_bytes import RawBytes, RawBytesRefusedError
 from cmkms.signing.signer import Signer
@@ -341,7 +341,7 @@ class SignerEndpoint(NodeConnection):
         self._pending = None
         if isinstance(pending, SignRawBytesRequest):
             reason = "not signed in time; with key shares, raw_bytes must be configured identically on every replica"
-            self._report_raw_bytes(pending, "gone", reason)
+            self._report_raw_bytes(pending, SignResult.ABANDONED, reason)
         elif isinstance(pending, PendingRequest):
             self._current_key.signer.withdraw(pending)
             self._current_key.observer.signed(self._sign_event(pending, None))
@@ -407,7 +407,7 @@ class SignerEndpoint(NodeConnection):
 
         def refuse(reason: str) -> None:
             self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, reason))
-            self._report_raw_bytes(request, "refused", reason)
+            self._report_raw_bytes(request, SignResult.REFUSED, reason)
 
         def send(signature: bytes | Unsignable) -> None:
             if self._pending is not request:
@@ -416,7 +416,7 @@ class SignerEndpoint(NodeConnection):
                 refuse(UNSIGNABLE.description)
             else:
                 self._answer_pending(encode_signed_raw_bytes_response(signature))
-                self._report_raw_bytes(request, "signed")
+                self._report_raw_bytes(request, SignResult.SIGNED)
             self._handle_queued()
 
         self._pending = request
@@ -425,7 +425,7 @@ class SignerEndpoint(NodeConnection):
         except RawBytesRefusedError as error:
             refuse(str(error))
 
-    def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
+    def _report_raw_bytes(self, request: SignRawBytesRequest, result: SignResult, detail: str = "") -> None:
         seconds = time.perf_counter() - self._asked_at
         # The node chooses this ID, so report it only if it is one of the configured ones.
         unique_id = request.unique_id if request.unique_id in self._current_key.raw_bytes.ids else ""

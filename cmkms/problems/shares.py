@@ -163,7 +163,7 @@ class SharesAreNewer(SharesWait, frozen=True):
     message = "it already has newer shares"
 
 
-class TooManyUnconfirmed(SharesWait, frozen=True):
+class ShareSetLimitReached(SharesWait, frozen=True):
     message = "too many share sets were generated that not every holder has stored; run {run} there to accept more"
     command = "cmkms shares renew"
 

@@ -164,7 +164,7 @@ class PeerDispatcher:
         if isinstance(message, _MEMBERS_ONLY) and not self._others.is_member(other):
             if isinstance(message, Forward):
                 # The sender may have just joined under a roster that we do not have yet, so make it retry.
-                self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader("", 0)))
+                self._send(member, Forwarded(message.rpc, message.key_id, NotLeader("", 0)))
             return
         match message:
             case Accept() | Peek() | Cosign():
@@ -197,8 +197,8 @@ class PeerDispatcher:
                 self._record_activity(other.member, message)
             case RelayedStatus():
                 self._others.report(other.member, message)
-            case DisableGuard() if message.chain_id in self._keys:
-                other.distrusts[message.chain_id] = message.file_id  # A peer is not allowed to disable our guard.
+            case DisableGuard() if message.key_id in self._keys:
+                other.distrusts[message.key_id] = message.file_id  # A peer is not allowed to disable our guard.
 
     def _record_activity(self, member: str, message: _Activity) -> None:
         match message:
@@ -245,8 +245,8 @@ class PeerDispatcher:
                 raise PeerError(f"{member} sent an unexpected {type(message).__name__} message")
 
     def _apply_activation_progress(self, other: OtherReplica, progress: ActivationProgress) -> None:
-        if (key := self._keys.get(progress.chain_id)) is not None:
-            other.asked[progress.chain_id] = progress.asked
+        if (key := self._keys.get(progress.key_id)) is not None:
+            other.asked[progress.key_id] = progress.asked
             # A peer that names fewer members than we do normally means that its operator has excluded the rest. If
             # another key is already active, however, the peer may only be repeating an outdated peer list.
             repeats_peer_list = self._replica.voters.has_roster and other.listed.keys() == set(progress.members)
@@ -261,11 +261,11 @@ class PeerDispatcher:
     ) -> None:
         """Pass a per-key message to the component that handles it."""
         member = other.member
-        key = self._keys.get(message.chain_id)
+        key = self._keys.get(message.key_id)
         match message:
             case Shares(data=data):
-                other.share_reports.note(message.chain_id, data)
-                if (sharing := self._replica.sharings.get(message.chain_id)) is not None:
+                other.share_reports.note(message.key_id, data)
+                if (sharing := self._replica.sharings.get(message.key_id)) is not None:
                     sharing.received(member, data)
             case RosterMessage(data=data) if key is not None:
                 key.roster_change.received(member, data)
@@ -286,7 +286,7 @@ class PeerDispatcher:
         other.status = status
         self._others.status_changes += 1
         former_guards = other.guards
-        other.guards = {report.chain_id: report for report in status.guards}
+        other.guards = {report.key_id: report for report in status.guards}
         if other.guards.keys() != former_guards.keys():
             replica.compare_keys(other)
 
@@ -310,8 +310,8 @@ class PeerDispatcher:
             replica.reevaluate(changed_keys)
 
     def _apply_watermark_updates(self, other: OtherReplica, guards: tuple[GuardStatus, ...]) -> None:
-        updates = [report for report in guards if report.chain_id in other.guards]
-        other.guards |= {report.chain_id: report for report in updates}
+        updates = [report for report in guards if report.key_id in other.guards]
+        other.guards |= {report.key_id: report for report in updates}
         self._replica.rollbacks.check_statuses(other, updates)
 
     def _check_reports(self, other: OtherReplica, keys: Iterable[OpenKey]) -> None:

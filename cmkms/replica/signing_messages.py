@@ -37,7 +37,7 @@ class SigningMessages:
             keys = self._key_rotation.keys(chain_named(request.chain_id))
             key = None if keys is None else keys.in_use
         else:
-            key = self._keys.get(request.chain_id)
+            key = self._keys.get(request.key_id)
         if key is None:
             return
         try:
@@ -49,7 +49,7 @@ class SigningMessages:
 
     def handle_guard_answer(self, other: OtherReplica, answer: Answered | Peeked | Cosigned) -> None:
         """Deliver the response of a peer's guard to whoever requested it, unless that guard has been rolled back."""
-        key = self._keys.get(answer.chain_id)
+        key = self._keys.get(answer.key_id)
         if key is None:
             return
         guard_response = answer.answer if isinstance(answer, Cosigned) else answer
@@ -62,11 +62,11 @@ class SigningMessages:
             key.transport.answered(other.member, other.identity, answer)
 
     def handle_forward(self, member: str, message: Forward | Forwarded) -> None:
-        key = self._keys.get(message.chain_id)
+        key = self._keys.get(message.key_id)
         if isinstance(message, Forwarded):
             if key is not None:
                 key.signer.answered(member, message)
         elif key is None:  # We do not serve this key, so the sender must try elsewhere.
-            self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader(leader="", term=0)))
+            self._send(member, Forwarded(message.rpc, message.key_id, NotLeader(leader="", term=0)))
         else:
             key.signer.serve(member, message)

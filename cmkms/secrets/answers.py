@@ -131,7 +131,7 @@ class ServerStatus(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class RecoveredKey:
     """An application's key and environment, and the image that the environment is intended for."""
 
     key: bytes = field(repr=False)
@@ -198,7 +198,7 @@ class KeyAssembler:
         self.holders: Mapping[str, Holder] = {}
         """The shareholders, once enough servers agree on them."""
 
-    def join(self, answers: Mapping[str, Part], needed: int) -> Joined | None:
+    def recover(self, answers: Mapping[str, Part], needed: int) -> RecoveredKey | None:
         """Return the key and environment if `needed` servers agree and their partial keys verify, otherwise None."""
         self.faults = {}
         self._needed_servers = needed
@@ -221,7 +221,7 @@ class KeyAssembler:
         release = self._agreed_release(agreeing, key)
         if release is None:
             return None
-        return Joined(key, release.encrypted_env, release.public_env, release.image_digest)
+        return RecoveredKey(key, release.encrypted_env, release.public_env, release.image_digest)
 
     def _without_other_master_keys(self, answers: Mapping[str, Part]) -> Mapping[str, Part]:
         """If the master public key is known in advance, record and drop the responses that name another."""

@@ -27,10 +27,10 @@ from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableE
 from cmkms.core.json_text import read_json_as
 from cmkms.secrets.access import MAX_APPS_PER_REQUEST, Access, AccessReport, AccessRequest
 from cmkms.secrets.answers import (
-    Joined,
     KeyAnswer,
     KeyAssembler,
     Part,
+    RecoveredKey,
     ServerAnswer,
     ServerStatus,
     count_servers,
@@ -231,13 +231,13 @@ class KMSClient:
                 content = json.dumps({"image_digest": image_digest} if image_digest else {})
             return {"attestation_method": method, "attestation": to_base64(content.encode()), "attest_time": now}
 
-        joined = _run_sync(self._fetch_app_key("/secrets", app_id, proof))
-        if image_digest and joined.image_digest != as_digest(image_digest):
+        recovered = _run_sync(self._fetch_app_key("/secrets", app_id, proof))
+        if image_digest and recovered.image_digest != as_digest(image_digest):
             raise OperatorError(
-                f"{app_id}: the attestation is for image {joined.image_digest}, not the expected {image_digest}"
+                f"{app_id}: the attestation is for image {recovered.image_digest}, not the expected {image_digest}"
             )
-        env = self.open(app_id, joined.key, joined.encrypted_env) if joined.encrypted_env else b""
-        return Secrets(joined.key, joined.encrypted_env, joined.public_env, env)
+        env = self.open(app_id, recovered.key, recovered.encrypted_env) if recovered.encrypted_env else b""
+        return Secrets(recovered.key, recovered.encrypted_env, recovered.public_env, env)
 
     def get_app_key(self, app_id: str) -> bytes:
         """Return an application's private key, authenticating with the client's `key` alone."""
@@ -453,7 +453,7 @@ class KMSClient:
             polling = Polling[Same](self._urls, lambda url: ask(url + path), self.patience)
             return await polling.until(partial(self._find_agreement, common)), polling
 
-    async def _fetch_app_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
+    async def _fetch_app_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> RecoveredKey:
         """Return the application's key and environment as soon as enough servers agree.
 
         The servers encrypt their partial keys to a temporary RSA key. `proof` receives that key's digest, and returns
@@ -466,9 +466,9 @@ class KMSClient:
         request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(rsa_digest)
         assembler = KeyAssembler(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
 
-        def decide(polling: Polling[Part], answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
-            if joined := assembler.join(answers, self._count_needed_for_key(polling)):
-                return joined
+        def decide(polling: Polling[Part], answers: Mapping[str, Part]) -> RecoveredKey | _UnknownServers | None:
+            if recovered := assembler.recover(answers, self._count_needed_for_key(polling)):
+                return recovered
             unknown_holders = assembler.holders.keys() - self._public_keys.keys()
             if self._public_keys and unknown_holders:
                 # The shares have moved to servers that we do not list, so polling the old ones would not help.
@@ -480,16 +480,16 @@ class KMSClient:
 
         async with self._new_http() as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)
-            joined: Joined | _UnknownServers | None = await polling.until(partial(decide, polling))
-            if isinstance(joined, _UnknownServers):
+            recovered: RecoveredKey | _UnknownServers | None = await polling.until(partial(decide, polling))
+            if isinstance(recovered, _UnknownServers):
                 await self._follow_new_servers()
                 return await self._fetch_app_key(path, app_id, proof)
-        if joined is None:
+        if recovered is None:
             raise _query_error("; ".join([assembler.failure_reason, *assembler.faults.values()]), polling)
         peer_errors = [error for error in polling.errors.values() if isinstance(error, PeerError)]
         for fault in (*assembler.faults.values(), *peer_errors):
             _log.warning("%s; the remaining key servers were sufficient", fault)
-        return joined
+        return recovered
 
     def _count_needed_for_key(self, polling: Polling[Part]) -> int:
         """Return how many servers must agree on a key. Those that confirm having no share lower that number."""

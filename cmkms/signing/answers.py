@@ -1,31 +1,15 @@
 """The result of a sign request: either a signature or the reason there is none."""
 
 from collections.abc import Callable
-from enum import Enum
 from typing import Final
 
 from msgspec import Struct
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.votes.signbytes import differ_only_in_timestamp, extension_sign_bytes
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing.signing_key import SignRequest
 from cmkms.signing.vote_extensions import wants_extension
-
-
-class RejectedBecause(Enum):
-    """The reason a request was rejected. The values are used as labels in logs and metrics."""
-
-    CONFLICT = "conflict"
-    REGRESSION = "regression"
-    SEALED = "sealed"
-    SPLIT = "split"
-    TIMESTAMP_DIFFERS = "held"
-    UNKNOWN_CHAIN = "unknown_chain"
-    CEILING = "ceiling"
-    OUTAGE = "outage"
-    UNDECODABLE = "undecodable"
-    INTERNAL = "internal"
-    OTHER_NODE = "other_node"
 
 
 class Signed(Struct, frozen=True):

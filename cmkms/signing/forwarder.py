@@ -9,11 +9,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.events import ForwardResult
 from cmkms.privval.messages import SignVoteRequest, encode_request
-from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_answer_to
+from cmkms.signing.answers import Answer, Rejected, Signed, is_answer_to
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader, node_id_of
 from cmkms.signing.node_arbiter import NodeArbiter
@@ -31,7 +32,7 @@ _FINAL: Final = frozenset(
     {
         RejectedBecause.CONFLICT,
         RejectedBecause.REGRESSION,
-        RejectedBecause.SEALED,
+        RejectedBecause.BLOCKED,
         RejectedBecause.TIMESTAMP_DIFFERS,
         RejectedBecause.SPLIT,
         RejectedBecause.CEILING,
@@ -201,7 +202,7 @@ class Forwarder:
         self._last_request_id += 1
         last_hop = Forward(
             self._last_request_id,
-            forward.chain_id,
+            forward.key_id,
             forward.target,
             hops=1,
             budget_ms=forward.budget_ms,

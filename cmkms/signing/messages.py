@@ -10,7 +10,7 @@ class Forward(Struct, frozen=True):
     """A node's request, forwarded to the leader `target`."""
 
     rpc: int
-    chain_id: KeyId
+    key_id: KeyId
     target: str
     hops: int
     """The remaining hops, at most 2. A replica other than the target relays the request if any are left."""
@@ -45,5 +45,5 @@ class Forwarded(Struct, frozen=True):
     """The response to a `Forward`."""
 
     rpc: int
-    chain_id: KeyId
+    key_id: KeyId
     answer: Answer | NotLeader

@@ -22,9 +22,10 @@ from typing import Final, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.values import BlockID
-from cmkms.signing.answers import Rejected, RejectedBecause
+from cmkms.signing.answers import Rejected
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.pending_votes import PendingRequest, PendingVote
 from cmkms.signing.voting_nodes import WAIT_SECONDS, VotingNodes

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import Struct, field
 
-from cmkms.common.reports import Stage
+from cmkms.common.reports import RejectedBecause, Stage
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Blocked, Conflict, Decision, Refused, RefusedBecause, Regression, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peeked, digest_of
@@ -14,7 +14,7 @@ from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step, end_of
 from cmkms.core.votes.signbytes import differ_only_in_timestamp, proposal_sign_bytes, vote_sign_bytes
 from cmkms.core.votes.values import BlockID
 from cmkms.privval.messages import SignVoteRequest
-from cmkms.signing.answers import Answer, Rejected, RejectedBecause
+from cmkms.signing.answers import Answer, Rejected
 from cmkms.signing.route_types import ViaPeer
 from cmkms.signing.signing_key import SignRequest
 
@@ -236,10 +236,10 @@ def rejection(result: QuorumResult, requested: HRS) -> Rejected:
             description = f"a proposal with a different timestamp was signed at {requested}"
             return Rejected(RejectedBecause.TIMESTAMP_DIFFERS, description)
         case Blocked(hrs=hrs):
-            return Rejected(RejectedBecause.SEALED, _describe_blocked(hrs, requested))
+            return Rejected(RejectedBecause.BLOCKED, _describe_blocked(hrs, requested))
         case Regression(hrs=hrs) if hrs.round == MAX_ROUND:  # No vote has this round; it marks the end of a height.
             return Rejected(
-                RejectedBecause.SEALED, f"the operator configured this key to sign only above height {hrs.height}"
+                RejectedBecause.BLOCKED, f"the operator configured this key to sign only above height {hrs.height}"
             )
         case Regression(hrs=hrs):
             return Rejected(

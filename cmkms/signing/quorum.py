@@ -63,7 +63,7 @@ class MajorityQuorum:
         """
         self._me = me
         self._roster = roster
-        self._key_id = roster.chain_id
+        self._key_id = roster.key_id
         self._key_hash = roster.key_hash
         self._roster_id = roster.id
         self._members = {member.id: member for member in roster.members}
@@ -349,7 +349,7 @@ class MajorityQuorum:
             answer.digest == vote.digest
             and answer.hrs == vote.hrs
             and answer.roster_id == self._roster_id
-            and answer.chain_id == self._key_id
+            and answer.key_id == self._key_id
         )
 
     def _decide(self, vote: PendingVote) -> None:

@@ -42,7 +42,7 @@ def vote_of(files, members, others):
 
 def all_bound(guard, members=(), above=UNKNOWN):
     """Return the statuses that the members report once all of them are bound to an activation."""
-    mine = guard.report(guard.record.chain_id, guard.record.key_hash)
+    mine = guard.report(guard.record.key_id, guard.record.key_hash)
     return [replace(mine, file_id=member.file_id, state_file_signature=above) for member in members or guard.members]
 
 

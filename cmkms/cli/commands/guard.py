@@ -36,8 +36,8 @@ from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.status import describe_guard
 from cmkms.monitoring.times import rfc3339
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.standing import Standing
 from cmkms.replica.home import guard_recovery
 from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 from cmkms.replica.home.key_loading import LoadedKey
@@ -266,7 +266,7 @@ def _in_use_or_active(keys: Sequence[LoadedKey]) -> list[LoadedKey]:
 def _require_not_behind_chain(key: LoadedKey, above: int) -> None:
     for url in key.config.rpc:
         with suppress(RpcError):
-            newest = Standing(url).for_key(key.config.id).latest_block
+            newest = ChainSnapshot(url).for_key(key.config.id).latest_block
             if newest > above:
                 raise OperatorError(
                     f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; "

@@ -42,9 +42,9 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.types import WholeKey, signed_by, type_of
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
-from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems.host import NeededKeyLacksSentry
 
 _SIGNER_PORT_OFFSET: Final = 2
@@ -75,14 +75,14 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
     flags = replace(flags, id=flags.id or socket.gethostname().partition(".")[0])
     check_flags(flags)
     flags = replace(flags, rpc=split_list(flags.rpc) or (_own_rpc(chain),))
-    standing = _verified_standing(flags, signer, key)
-    endpoints = _responding_endpoints(flags, standing, key)
+    snapshot = _verified_snapshot(flags, signer, key)
+    endpoints = _responding_endpoints(flags, snapshot, key)
     _require_usable_on_sei(signer, endpoints, key)
-    last = read_state_file(signer.state, key_named(standing.network), partial(signed_by, key.pub_key))
-    require_current_state(standing, signer, last.hrs, key.pub_key)
+    last = read_state_file(signer.state, key_named(snapshot.network), partial(signed_by, key.pub_key))
+    require_current_state(snapshot, signer, last.hrs, key.pub_key)
 
     validator_addr = flags.validator_addr or _validator_addr(chain)
-    flags = replace(flags, chain_id=standing.network, validator_addr=validator_addr, http_addr=free_http_addr(flags))
+    flags = replace(flags, chain_id=snapshot.network, validator_addr=validator_addr, http_addr=free_http_addr(flags))
     if not flags.peer and not flags.raft_addr:
         # No peer connects yet, but the replica listens all the same.
         entry = standalone_entry(flags.id or "", None)
@@ -90,9 +90,9 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
     flags = with_standalone_peer(flags)
     check_flags(flags)
     _write_home(home, flags, signer, key)
-    _print_result(home, flags, signer, key, standing)
+    _print_result(home, flags, signer, key, snapshot)
     has_sentry = any(endpoint.validator_address != key.address for endpoint in endpoints)
-    if standing.needs(key.address) and len(standing.powers) > 1 and not has_sentry:
+    if snapshot.needs(key.address) and len(snapshot.powers) > 1 and not has_sentry:
         typer.echo(printable(f"\nwarning: {NeededKeyLacksSentry()}"), err=True)
 
 
@@ -106,45 +106,45 @@ def _own_rpc(chain: ForeignChain) -> str:
     raise OperatorError(f"{chain.home}: the node serves no RPC over TCP; pass --rpc with a sentry's URL")
 
 
-def _verified_standing(flags: Flags, signer: OldSigner, key: WholeKey) -> Standing:
+def _verified_snapshot(flags: Flags, signer: OldSigner, key: WholeKey) -> ChainSnapshot:
     """Return the chain's view from the first endpoint, once it has shown that `key` is the validator's."""
     try:
-        standing = Standing(flags.rpc[0])
-        is_validator = key.address in standing.powers or standing.validator_address == key.address
+        snapshot = ChainSnapshot(flags.rpc[0])
+        is_validator = key.address in snapshot.powers or snapshot.validator_address == key.address
     except RpcError as error:
         raise OperatorError(
             f"cannot check the key against the running node: {error}. Nothing was written. Start the node, or pass "
             "--rpc with the URL of its RPC or of a sentry's"
         ) from None
     expected = flags.chain_id or signer.chain.id
-    if expected not in {None, standing.network}:
+    if expected not in {None, snapshot.network}:
         raise OperatorError(
-            f"{standing.node.name} is on chain {standing.network}, not {expected}. Nothing was written. Pass --rpc "
+            f"{snapshot.node.name} is on chain {snapshot.network}, not {expected}. Nothing was written. Pass --rpc "
             "with a node of that chain"
         )
     if not is_validator:
         raise OperatorError(
-            f"{signer.key} is the key of {key.address}, which {standing.node.name} neither uses nor lists as a "
-            f"validator of {standing.network}. Nothing was written. Name the signer that is running now"
+            f"{signer.key} is the key of {key.address}, which {snapshot.node.name} neither uses nor lists as a "
+            f"validator of {snapshot.network}. Nothing was written. Name the signer that is running now"
         )
-    return standing
+    return snapshot
 
 
-def _responding_endpoints(flags: Flags, first: Standing, key: WholeKey) -> list[Standing]:
+def _responding_endpoints(flags: Flags, first: ChainSnapshot, key: WholeKey) -> list[ChainSnapshot]:
     """Return the view of each endpoint that responds. If the chain needs the key, its first vote waits for them all."""
-    standings = [first]
+    snapshots = [first]
     for url in flags.rpc[1:]:
         try:
-            standings.append(Standing(url).for_key(key_named(first.network)))
+            snapshots.append(ChainSnapshot(url).for_key(key_named(first.network)))
         except RpcError as error:
             if first.needs(key.address):
                 raise OperatorError(
                     f"the chain would halt at the cutover until every endpoint responds: {error}. Nothing was written"
                 ) from None
-    return standings
+    return snapshots
 
 
-def _require_usable_on_sei(signer: OldSigner, endpoints: Sequence[Standing], key: WholeKey) -> None:
+def _require_usable_on_sei(signer: OldSigner, endpoints: Sequence[ChainSnapshot], key: WholeKey) -> None:
     is_sei = isinstance(signer, LocalNode) and signer.settings.is_sei
     for endpoint in endpoints:
         if endpoint.validator_address == key.address and (is_sei or endpoint.version.startswith(_SEI_VERSIONS)):
@@ -185,10 +185,10 @@ def _write_home(home: Home, flags: Flags, signer: OldSigner, key: WholeKey) -> N
     create_durably(home.config_file, render_sample(flags).encode())
 
 
-def _print_result(home: Home, flags: Flags, signer: OldSigner, key: WholeKey, standing: Standing) -> None:
+def _print_result(home: Home, flags: Flags, signer: OldSigner, key: WholeKey, snapshot: ChainSnapshot) -> None:
     facts = {
         "replica": f"{flags.id}, standalone",
-        "chain": f"{standing.network}, at height {standing.latest_block}",
+        "chain": f"{snapshot.network}, at height {snapshot.latest_block}",
         "validator": f"{key.address}, from {signer.key}",
         "node": ", ".join(flags.validator_addr),
         "rpc": ", ".join(map(redact_url, flags.rpc)),

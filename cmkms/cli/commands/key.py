@@ -24,8 +24,8 @@ from cmkms.cli.migration.export import EXPORT_NOTE
 from cmkms.cli.options import HomeDir, MaybeChain, OnlyChain, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
+from cmkms.common.permanent_errors import needs_operator
 from cmkms.common.reports import KeyState
-from cmkms.common.retries import needs_operator
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named

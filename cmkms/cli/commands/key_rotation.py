@@ -26,8 +26,8 @@ from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.standing import Standing
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.problems.actions import Action
 from cmkms.replica.control.replies import (
@@ -154,10 +154,10 @@ def _check_relays(chain: ChainStatus) -> None:
 def _query_endpoint(plan: RotationPlan, rpc: str) -> OnChain:
     """Return what an endpoint reports about the validator, with `trouble` set if it fails or is behind."""
     try:
-        standing = Standing(rpc).for_key(plan.signing)
-        standing.require_current(plan.height)
-        report = ValidatorReader(standing.node, plan.signing, plan.address).read().report
-        return replace(report, is_outside=plan.address not in standing.powers)
+        snapshot = ChainSnapshot(rpc).for_key(plan.signing)
+        snapshot.require_current(plan.height)
+        report = ValidatorReader(snapshot.node, plan.signing, plan.address).read().report
+        return replace(report, is_outside=plan.address not in snapshot.powers)
     except RpcError as error:
         return OnChain(trouble=str(error))
 

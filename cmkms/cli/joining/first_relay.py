@@ -35,6 +35,7 @@ from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
+from cmkms.monitoring.events import ConnectionPhase
 from cmkms.nodes.known_relays import known_relay_file
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.replica.control.requests import Reload
@@ -151,5 +152,7 @@ def _switch(config: NodeConfig, keys: Sequence[ChainConfig], node: ValidatorAddr
 
 def _require_served(home: str, relay: ValidatorAddress) -> None:
     connections = (connection for chain in ask_status(home).chains for connection in chain.connections)
-    if not any(link.address == str(relay) and link.state == "connected" and link.relay for link in connections):
+    if not any(
+        link.address == str(relay) and link.state == ConnectionPhase.CONNECTED and link.relay for link in connections
+    ):
         raise NotYetError(f"waiting for the node to use the relay at {HostPort(relay.host, relay.port)}")

@@ -11,7 +11,7 @@ import hashlib
 import struct
 from collections.abc import Callable
 from math import inf
-from typing import Annotated, Final, get_args
+from typing import Annotated, Final
 
 from msgspec import Struct
 
@@ -50,6 +50,7 @@ from cmkms.common.reports import (
     NodeState,
     ProofReason,
     Reach,
+    RejectedBecause,
     SignEvent,
     SignKind,
     SignResult,
@@ -77,7 +78,7 @@ from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
-from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Answer, Rejected, Signed
 from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader
 from cmkms.signing.shares.cosigner import DEALT
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
@@ -140,7 +141,7 @@ INITIAL: Final = Record(
 )
 CLAIM: Final = Record(
     GuardStatus,
-    chain_id=CHAIN_ID,
+    key_id=CHAIN_ID,
     key_hash=DIGEST_OR_NOTHING,
     phase=enumeration({phase.value: phase for phase in GuardPhase}),
     roster_id=ROSTER,
@@ -158,8 +159,8 @@ SECONDS: Final = within("d", 0, 1e9)
 UNIX_SECONDS: Final = within("d", 0, 1e11)
 EVENT: Final = Record(
     SignEvent,
-    kind=enumeration(dict(enumerate(get_args(SignKind)))),
-    result=enumeration(dict(enumerate(get_args(SignResult)))),
+    kind=enumeration(dict(enumerate(SignKind))),
+    result=enumeration(dict(enumerate(SignResult))),
     height=U64,
     round=U32,
     step=U8,
@@ -172,7 +173,7 @@ EVENT: Final = Record(
 )
 
 NODE: Final = Record(
-    NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=enumeration(dict(enumerate(get_args(NodeState)))), seconds=U32
+    NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=enumeration(dict(enumerate(NodeState))), seconds=U32
 )
 NODE_ID: Final = plain(MAX_NODE_ID_BYTES)
 LISTED_NODE: Final = Record(ListedNode, chain_id=CHAIN_ID, address=TEXT, node_id=NODE_ID, previous_id=NODE_ID)
@@ -324,7 +325,7 @@ class RaftMessage(OwnMessage, frozen=True):
 class SignedSequence(OwnMessage, frozen=True):
     """A guard's sequence number, signed by its own replica (`replica/peers/signed_sequences.py`). Optional."""
 
-    chain_id: KeyName
+    key_id: KeyName
     body: Annotated[bytes, Sized[bytes]("B", 255)]
     key: Digest
     signature: Annotated[bytes, exactly(64)]
@@ -334,11 +335,11 @@ class DisableGuard(OwnMessage, frozen=True):
     """Reports that the receiver's guard was rolled back or that the receiver has a duplicate process.
 
     The receiver does not disable anything, but lets an operator renew the guard. `file_id` and `sequence` identify the
-    guard and the highest sequence number that the sender has seen. For a duplicate, `chain_id` is empty and `file_id`
+    guard and the highest sequence number that the sender has seen. For a duplicate, `key_id` is empty and `file_id`
     is the boot ID of the replaced process.
     """
 
-    chain_id: KeyName
+    key_id: KeyName
     file_id: Annotated[bytes, FILE_ID_OR_NOTHING]
     sequence: Number
 
@@ -350,7 +351,7 @@ class ActivationProgress(OwnMessage, frozen=True):
     or `NEVER`.
     """
 
-    chain_id: KeyName
+    key_id: KeyName
     members: Replicas
     asked: Annotated[HRS, PLACE]
 
@@ -358,14 +359,14 @@ class ActivationProgress(OwnMessage, frozen=True):
 class Shares(OwnMessage, frozen=True):
     """Wraps a message from `signing/shares/messages.py`."""
 
-    chain_id: KeyName
+    key_id: KeyName
     data: Data
 
 
 class RosterMessage(OwnMessage, frozen=True):
     """Wraps a message from `replica/membership/messages.py`. Optional."""
 
-    chain_id: KeyName
+    key_id: KeyName
     data: Data
 
 
@@ -387,7 +388,7 @@ class Contacts(OwnMessage, frozen=True):
 class ObservedPrecommit(OwnMessage, frozen=True):
     """A precommit by this key that was found in a block and may have come from another signer. Optional."""
 
-    chain_id: KeyName
+    key_id: KeyName
     sign_bytes: SignBytes
     signature: Signature
 
@@ -395,7 +396,7 @@ class ObservedPrecommit(OwnMessage, frozen=True):
 class IncludedPrecommit(OwnMessage, frozen=True):
     """A precommit that the sender found in a final commit, which spares the receiver from fetching it. Optional."""
 
-    chain_id: KeyName
+    key_id: KeyName
     height: Number
     sign_bytes: SignBytes
 
@@ -406,7 +407,7 @@ class UnsignedHeight(OwnMessage, frozen=True):
     It is ignored without `by_operator`. The other fields are padding, which the wire format requires.
     """
 
-    chain_id: KeyName
+    key_id: KeyName
     height: Number
     newest: Number = 0
     made: Annotated[float, UNIX_SECONDS] = 0.0
@@ -494,7 +495,7 @@ class SigningTime(OwnMessage, frozen=True):
 class FailingKey(Struct, frozen=True):
     """A consensus key that cannot sign on the sender, and the reason."""
 
-    chain_id: KeyName
+    key_id: KeyName
     why: Text
 
 
@@ -552,12 +553,12 @@ class NewKey(OwnMessage, frozen=True):
     `makes` is padding, which the wire format requires.
     """
 
-    chain_id: KeyName = KeyId("")
+    key_id: KeyName = KeyId("")
     makes: Flag = False
     key: Annotated[bytes, Sized[bytes]("H", MAX_KEY_BYTES)] = b""
 
     def __repr__(self) -> str:
-        return f"NewKey({self.chain_id!r})"
+        return f"NewKey({self.key_id!r})"
 
 
 class KeyReport(Struct, frozen=True):
@@ -592,7 +593,7 @@ class KeyRequest(OwnMessage, frozen=True):
     `proof` is a signature by another key of the same chain.
     """
 
-    chain_id: KeyName
+    key_id: KeyName
     proof: Annotated[bytes, SIGNATURE]
 
 
@@ -651,13 +652,13 @@ class AcceptForm(Form[Accept]):
         roster_id = value.roster_id
         key_hash = value.key_hash
         sign_bytes = value.sign_bytes
-        chain_id = value.chain_id.encode()
+        key_id = value.key_id.encode()
         if len(roster_id.hash) != DIGEST_BYTES or len(key_hash) != DIGEST_BYTES:
             raise ValueError("a hash has the wrong length")
         head = _ACCEPT_HEADER.pack(
-            value.rpc, value.term, roster_id.number, roster_id.hash, key_hash, len(chain_id), len(sign_bytes)
+            value.rpc, value.term, roster_id.number, roster_id.hash, key_hash, len(key_id), len(sign_bytes)
         )
-        return head + chain_id + sign_bytes
+        return head + key_id + sign_bytes
 
     def read(self, data: bytes, at: int) -> tuple[Accept, int]:
         rpc, term, roster_number, roster_hash, key_hash, key_id_size, sign_bytes_size = _ACCEPT_HEADER.unpack_from(
@@ -692,7 +693,7 @@ class AnsweredForm(Form[Answered]):
         roster_id = value.roster_id
         hrs = value.hrs
         file_id = value.file_id
-        chain_id = value.chain_id.encode()
+        key_id = value.key_id.encode()
         if (
             len(roster_id.hash) != DIGEST_BYTES
             or len(value.digest) != DIGEST_BYTES
@@ -710,9 +711,9 @@ class AnsweredForm(Form[Answered]):
             len(file_id),
             file_id,
             value.sequence,
-            len(chain_id),
+            len(key_id),
         )
-        return head + chain_id + self._decision.write(value.decision)
+        return head + key_id + self._decision.write(value.decision)
 
     def read(self, data: bytes, at: int) -> tuple[Answered, int]:
         rpc, roster_number, roster_hash, height, round_, step, digest, file_id_size, file_id, sequence, key_id_size = (
@@ -760,12 +761,12 @@ DECISION: Final = OneOf[Decision | Outranked](
 
 ACCEPT: Final = AcceptForm()
 ANSWERED: Final = AnsweredForm(DECISION)
-PEEK: Final = Record(Peek, rpc=U64, term=U64, chain_id=CHAIN_ID)
+PEEK: Final = Record(Peek, rpc=U64, term=U64, key_id=CHAIN_ID)
 PEEKED: Final = Record(
     Peeked,
     rpc=U64,
     term=U64,
-    chain_id=CHAIN_ID,
+    key_id=CHAIN_ID,
     roster_id=ROSTER,
     file_id=FILE_ID_OR_NOTHING,
     sequence=U64,
@@ -781,7 +782,7 @@ REJECTED_BECAUSE: Final = enumeration(
     {
         1: RejectedBecause.CONFLICT,
         2: RejectedBecause.REGRESSION,
-        3: RejectedBecause.SEALED,
+        3: RejectedBecause.BLOCKED,
         4: RejectedBecause.TIMESTAMP_DIFFERS,
         5: RejectedBecause.UNKNOWN_CHAIN,
         7: RejectedBecause.CEILING,
@@ -823,13 +824,13 @@ MESSAGES: Final = OneOf[Message](
         32: Record(
             Forward,
             rpc=U64,
-            chain_id=CHAIN_ID,
+            key_id=CHAIN_ID,
             target=REPLICA,
             hops=U8,
             budget_ms=U32,
             request=Rest(MAX_FORWARDED_BYTES),
         ),
-        33: Record(Forwarded, rpc=U64, chain_id=CHAIN_ID, answer=ANSWER),
+        33: Record(Forwarded, rpc=U64, key_id=CHAIN_ID, answer=ANSWER),
         FIRST_OPTIONAL: Record(ActivationProgress),
         129: Record(Shares),
         130: Record(
@@ -842,14 +843,14 @@ MESSAGES: Final = OneOf[Message](
                 {
                     1: ACCEPT,
                     2: PEEK,
-                    3: Record(SignedPrecommit, chain_id=CHAIN_ID, sign_bytes=SIGN_BYTES, signature=SIGNATURE),
+                    3: Record(SignedPrecommit, key_id=CHAIN_ID, sign_bytes=SIGN_BYTES, signature=SIGNATURE),
                 }
             ),
         ),
         131: Record(
             Cosigned,
             attempt=U64,
-            chain_id=CHAIN_ID,
+            key_id=CHAIN_ID,
             shares=Many("B", MAX_SIGNED_TOGETHER, DIGEST),
             commitments=Many("B", DEALT, COMMITMENT),
             answer=OrNone(OneOf[Answered | Peeked]({1: ANSWERED, 2: PEEKED}), none=b"\0"),
@@ -892,7 +893,7 @@ MESSAGES: Final = OneOf[Message](
         171: Record(
             ForwardFromNode,
             rpc=U64,
-            chain_id=CHAIN_ID,
+            key_id=CHAIN_ID,
             target=REPLICA,
             hops=U8,
             budget_ms=U32,

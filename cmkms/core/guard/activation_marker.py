@@ -78,7 +78,7 @@ class ExpectedGuard(Struct, frozen=True):
 
     def mismatch(self, record: GuardRecord) -> Defect | None:
         """Return the reason this marker does not match `record`, or None if it matches."""
-        if self.roster_id.hash != roster_hash(record.chain_id, record.key_hash, self.link, self.members):
+        if self.roster_id.hash != roster_hash(record.key_id, record.key_hash, self.link, self.members):
             return Defect(Mismatch.HASH)
         if record.roster_id != self.roster_id:
             return Defect(Mismatch.ROSTER, (record.roster_id, self.roster_id))
@@ -131,11 +131,11 @@ def readable_expected_guard(path: Path) -> ExpectedGuard | None:
         return None
 
 
-def render_expected_guard(marker: ExpectedGuard, chain_id: KeyId) -> bytes:
+def render_expected_guard(marker: ExpectedGuard, key_id: KeyId) -> bytes:
     """Encode a marker as JSON. In the file format, a roster is a "generation" and a guard file ID is a "nonce"."""
     fields: dict[str, Any] = {
         "format": _FORMAT,
-        "chain_id": chain_id,
+        "chain_id": key_id,
         "generation": marker.roster_id.number,
         "generation_hash": marker.roster_id.hash.hex(),
         "previous_hash": marker.link.hex(),

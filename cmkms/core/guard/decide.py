@@ -138,11 +138,11 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
 
 def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     """Return the reason the guard declines to evaluate a request, or None if there is none."""
-    if not signs_for(state.chain_id, request.chain_id):
+    if not signs_for(state.key_id, request.chain_id):
         return Refused(RefusedBecause.CHAIN)
     # The key ID `net#2` names either the second key of the chain `net`, or the first key of a chain called `net#2`.
     # The stored vote shows which of the two this guard is for.
-    is_ambiguous = number_of(state.chain_id) > 1
+    is_ambiguous = number_of(state.key_id) > 1
     if is_ambiguous and state.sign_bytes:
         stored_chain_id, _ = chain_and_hrs_of(state.sign_bytes)
         if request.chain_id != stored_chain_id:

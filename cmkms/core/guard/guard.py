@@ -183,7 +183,7 @@ class Guard:
             raise LowersWatermarkError(f"the guard's watermark is at {record.hrs} and cannot be lowered to {hrs}")
         if not record.custody.is_ours:
             sign_bytes = None
-        signed = sanitized_watermark(Watermark(hrs, sign_bytes), record.chain_id)
+        signed = sanitized_watermark(Watermark(hrs, sign_bytes), record.key_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:  # The watermark already covers the signature.
             return False
@@ -291,7 +291,7 @@ class Guard:
         bound = replace(
             record,
             sequence=record.sequence + 1,
-            roster_id=first_roster(record.chain_id, record.key_hash, *members),
+            roster_id=first_roster(record.key_id, record.key_hash, *members),
             hrs=initial.hrs,
             sign_bytes=initial.sign_bytes,
             accepted_at=initial.accepted_at,
@@ -305,7 +305,7 @@ class Guard:
     def _check_founders(self, record: GuardRecord, members: tuple[Member, ...], predecessor: Guard | None) -> None:
         """Check that any other activation of this key would need one of `members`. A failure is a bug."""
         if predecessor is not None:
-            is_same_chain = predecessor.record and chain_of(predecessor.record.chain_id) == chain_of(record.chain_id)
+            is_same_chain = predecessor.record and chain_of(predecessor.record.key_id) == chain_of(record.key_id)
             if not is_same_chain or _identities_of(members) != predecessor.founders:
                 raise GuardInvariantError(f"attempt to activate guard {self.path} without its predecessor's members")
             return
@@ -342,7 +342,7 @@ class Guard:
         state_file_signatures = [
             report.state_file_signature
             for report in reports
-            if not watermark_defect(report.state_file_signature, record.chain_id)
+            if not watermark_defect(report.state_file_signature, record.key_id)
         ]
         self._arm(members, above=merge_watermarks(state_file_signatures))
 
@@ -423,7 +423,7 @@ class Guard:
 
     def _check_members(self, record: GuardRecord, link: bytes, members: tuple[Member, ...]) -> None:
         """Recompute the roster hash and check that the roster includes this guard file. A mismatch is a bug."""
-        if record.roster_id.hash != roster_hash(record.chain_id, record.key_hash, link, members):
+        if record.roster_id.hash != roster_hash(record.key_id, record.key_hash, link, members):
             raise GuardInvariantError(f"guard {self.path}: membership {record.roster_id} does not match its members")
         is_included = self._member(record) in members
         if not is_included or not is_valid_membership(members, needed=majority(len(members))):
@@ -438,7 +438,7 @@ class Guard:
 
     def report(
         self,
-        chain_id: KeyId,
+        key_id: KeyId,
         key_hash: bytes,
         *,
         initial: InitialWatermark = UNKNOWN,
@@ -460,9 +460,7 @@ class Guard:
         reason = disabled.reason if disabled else note
         inputs = (record, reason, initial, agreed_digest)
         if self._report is None or inputs != self._report_inputs:
-            report = GuardStatus(
-                chain_id, key_hash, self.phase, agreed_digest=agreed_digest, reason=short_reason(reason)
-            )
+            report = GuardStatus(key_id, key_hash, self.phase, agreed_digest=agreed_digest, reason=short_reason(reason))
             self._report = report if record is None else _with_record(report, record, initial)
             self._report_inputs = inputs
         return self._report
@@ -492,7 +490,7 @@ class Guard:
         if file is None:
             raise GuardInvariantError(f"guard {self.path} has no file to write to")
         # A key ID is either the chain ID itself, or the chain ID with a rotated key's number (see `signs_for`).
-        expected = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))
+        expected = ((record.key_id, record.hrs), (chain_of(record.key_id), record.hrs))
         if record.sign_bytes is not None and chain_and_hrs_of(record.sign_bytes) not in expected:
             raise GuardInvariantError(
                 f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"

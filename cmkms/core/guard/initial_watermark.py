@@ -80,7 +80,7 @@ class Unusable(Enum):
     OTHER_VOTE = "its sign-bytes are for {} on chain {!r}"
 
 
-def watermark_defect(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
+def watermark_defect(reported: InitialWatermark, key_id: KeyId) -> Defect | None:
     """Return the reason a value from another host is not a valid watermark, or None if it is valid."""
     if reported.kind is not WatermarkKind.STATE or reported == BEFORE_FIRST_BLOCK:
         return None
@@ -95,14 +95,14 @@ def watermark_defect(reported: InitialWatermark, chain_id: KeyId) -> Defect | No
         vote_chain_id, vote_hrs = chain_and_hrs_of(reported.sign_bytes)
     except SignBytesError as error:
         return Defect(Unusable.MALFORMED, (str(error),))
-    if vote_hrs != reported.hrs or not signs_for(chain_id, vote_chain_id):
+    if vote_hrs != reported.hrs or not signs_for(key_id, vote_chain_id):
         return Defect(Unusable.OTHER_VOTE, (vote_hrs, vote_chain_id))
     return None
 
 
-def sanitized_watermark(watermark: Watermark, chain_id: KeyId) -> Watermark:
+def sanitized_watermark(watermark: Watermark, key_id: KeyId) -> Watermark:
     """Return `watermark`, dropping its sign-bytes if they are not a vote or proposal for this HRS and chain."""
     as_initial = InitialWatermark(WatermarkKind.STATE, watermark.hrs, watermark.sign_bytes)
-    if watermark_defect(as_initial, chain_id):
+    if watermark_defect(as_initial, key_id):
         return Watermark(watermark.hrs, sign_bytes=None)
     return watermark

@@ -22,14 +22,11 @@ def digest_of(sign_bytes: bytes) -> bytes:
 
 
 class Accept(Struct, frozen=True):
-    """A request from the leader of `term` to accept `sign_bytes`. `rpc` is a request ID, unique within a process.
-
-    Here and in all other peer messages, `chain_id` holds a key ID (see `core/votes/names.py`).
-    """
+    """A request from the leader of `term` to accept `sign_bytes`. `rpc` is a request ID, unique within a process."""
 
     rpc: int
     term: int
-    chain_id: KeyId
+    key_id: KeyId
     key_hash: bytes
     roster_id: RosterId
     sign_bytes: bytes
@@ -45,7 +42,7 @@ class Answered(Struct, frozen=True):
     """The response to `Accept`, with the digest of the requested bytes and the durable record's sequence number."""
 
     rpc: int
-    chain_id: KeyId
+    key_id: KeyId
     roster_id: RosterId
     hrs: HRS
     digest: bytes
@@ -59,7 +56,7 @@ class Peek(Struct, frozen=True):
 
     rpc: int
     term: int
-    chain_id: KeyId
+    key_id: KeyId
 
 
 class Peeked(Struct, frozen=True):
@@ -67,7 +64,7 @@ class Peeked(Struct, frozen=True):
 
     rpc: int
     term: int
-    chain_id: KeyId
+    key_id: KeyId
     roster_id: RosterId
     file_id: bytes
     sequence: int

@@ -296,8 +296,8 @@ def _successor_defect(older: GuardRecord, newer: GuardRecord) -> Defect | None:
         return Defect(Corruption.OTHER_SIGN_BYTES, (newer.hrs,))
     if newer.armed and newer.roster_id == NO_ROSTER:
         return Defect(Corruption.NO_MEMBERS)
-    older_guard = (older.chain_id, older.member_id, older.key_hash, older.file_id)
-    newer_guard = (newer.chain_id, newer.member_id, newer.key_hash, newer.file_id)
+    older_guard = (older.key_id, older.member_id, older.key_hash, older.file_id)
+    newer_guard = (newer.key_id, newer.member_id, newer.key_hash, newer.file_id)
     if newer_guard != older_guard:
         return Defect(Corruption.OTHER_GUARD)
     return _roster_change_defect(older, newer)

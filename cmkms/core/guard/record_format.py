@@ -15,7 +15,7 @@ import struct
 import zlib
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
@@ -70,7 +70,8 @@ class GuardRecord(Struct, frozen=True):
     facts share one field on disk.
     """
 
-    chain_id: KeyId
+    key_id: KeyId = field(name="chain_id")
+    """The liveness marker stores a hash that covers the encoded names of these fields."""
     member_id: str
     key_hash: bytes
     file_id: bytes
@@ -106,7 +107,7 @@ class GuardRecord(Struct, frozen=True):
         """Return the next record, with the watermark advanced to `hrs`."""
         # This is on the hot path of every vote, and `replace` is five times slower.
         return GuardRecord(
-            self.chain_id,
+            self.key_id,
             self.member_id,
             self.key_hash,
             self.file_id,
@@ -155,12 +156,12 @@ def encode_record(record: GuardRecord) -> bytes:
 
 def _pack(record: GuardRecord, raw_allowed_height: int) -> bytes:
     """Encode a record with the given raw value in its allowed height field."""
-    chain_id = record.chain_id.encode()
+    key_id = record.key_id.encode()
     member_id = record.member_id.encode()
     sign_bytes = record.sign_bytes or b""
     # `struct` would silently truncate a value that is too long.
-    if (chain_id_size := len(chain_id)) > MAX_CHAIN_ID_BYTES:
-        raise _too_large("chain ID", chain_id_size, MAX_CHAIN_ID_BYTES)
+    if (key_id_size := len(key_id)) > MAX_CHAIN_ID_BYTES:
+        raise _too_large("chain ID", key_id_size, MAX_CHAIN_ID_BYTES)
     if (member_id_size := len(member_id)) > MAX_MEMBER_ID_BYTES:
         raise _too_large("replica ID", member_id_size, MAX_MEMBER_ID_BYTES)
     if (sign_bytes_size := len(sign_bytes)) > MAX_SIGN_BYTES:
@@ -176,8 +177,8 @@ def _pack(record: GuardRecord, raw_allowed_height: int) -> bytes:
         _MAGIC,
         version,
         flags,
-        chain_id_size,
-        chain_id,
+        key_id_size,
+        key_id,
         member_id_size,
         member_id,
         record.key_hash,
@@ -218,8 +219,8 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
         magic,
         version,
         flags,
-        chain_id_size,
-        padded_chain_id,
+        key_id_size,
+        padded_key_id,
         member_id_size,
         padded_member_id,
         key_hash,
@@ -251,7 +252,7 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
     is_blocked = bool(flags & _BLOCKED)
     try:
         record = GuardRecord(
-            chain_id=KeyId(padded_chain_id[:chain_id_size].decode()),
+            key_id=KeyId(padded_key_id[:key_id_size].decode()),
             member_id=padded_member_id[:member_id_size].decode(),
             key_hash=key_hash,
             file_id=file_id,

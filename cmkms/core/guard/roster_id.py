@@ -55,22 +55,22 @@ def key_hash(key_type: str, pub_key: bytes) -> bytes:
     return _digest(_KEY_DOMAIN, key_type.encode(), pub_key)
 
 
-def roster_hash(chain_id: KeyId, key: bytes, previous: bytes, members: tuple[Member, ...]) -> bytes:
+def roster_hash(key_id: KeyId, key: bytes, previous: bytes, members: tuple[Member, ...]) -> bytes:
     """Return the 32-byte hash of a roster's chain, key hash, previous roster and members, sorted by ID."""
-    parts = [chain_id.encode(), key, previous]
+    parts = [key_id.encode(), key, previous]
     for member in sorted(members, key=lambda member: member.id):
         parts += [member.id.encode(), member.identity, member.file_id]
     return _digest(_DOMAIN, *parts)
 
 
-def first_roster(chain_id: KeyId, key: bytes, *members: Member) -> RosterId:
+def first_roster(key_id: KeyId, key: bytes, *members: Member) -> RosterId:
     """Return the ID of the roster that an activation by these members creates."""
-    return next_roster(chain_id, key, NO_ROSTER, members)
+    return next_roster(key_id, key, NO_ROSTER, members)
 
 
-def next_roster(chain_id: KeyId, key: bytes, before: RosterId, members: tuple[Member, ...]) -> RosterId:
+def next_roster(key_id: KeyId, key: bytes, before: RosterId, members: tuple[Member, ...]) -> RosterId:
     """Return the ID of the roster with these members that follows `before`."""
-    return RosterId(before.number + 1, roster_hash(chain_id, key, before.hash, members))
+    return RosterId(before.number + 1, roster_hash(key_id, key, before.hash, members))
 
 
 def lowered_link(before: RosterId, hrs: HRS) -> bytes:

@@ -32,7 +32,7 @@ class GuardService:
 
     def __init__(
         self,
-        chain_id: KeyId,
+        key_id: KeyId,
         guard: ServiceGuard,
         newest_term: Callable[[], int],
         objection: Callable[[int], Refused | None],
@@ -43,7 +43,7 @@ class GuardService:
         `objection` takes a request's height, and returns a refusal to send without consulting the guard, or None.
         """
         self._objection = objection
-        self._chain_id = chain_id
+        self._key_id = key_id
         self._guard = guard
         self._newest_term = newest_term
         self._term = 0
@@ -62,7 +62,7 @@ class GuardService:
         decision: Decision | Outranked
         if request.term < required_term:
             decision = Outranked(required_term)
-        elif request.chain_id != self._chain_id:
+        elif request.key_id != self._key_id:
             decision = Refused(RefusedBecause.CHAIN)
         elif (refused := self._objection(parsed.hrs.height)) is not None:
             decision = refused
@@ -71,7 +71,7 @@ class GuardService:
         record = self._guard.record  # Read this last, so that the sequence number includes the write for this vote.
         return Answered(
             request.rpc,
-            request.chain_id,
+            request.key_id,
             request.roster_id,
             parsed.hrs,
             digest_of(request.sign_bytes),
@@ -89,7 +89,7 @@ class GuardService:
         """Return the durable watermark, and record the requesting leader's term."""
         self._term = max(self._term, request.term)
         record = self._guard.record
-        answer = partial(Peeked, request.rpc, request.term, self._chain_id)
+        answer = partial(Peeked, request.rpc, request.term, self._key_id)
         if record is None:
             return answer(NO_ROSTER, NO_FILE_ID, sequence=0, usable=False, hrs=NEVER, sign_bytes=None)
         usable = record.armed and not self._guard.disabled

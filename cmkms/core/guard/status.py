@@ -67,7 +67,7 @@ PHASE_TRANSITIONS: Final = {
 class GuardStatus(Struct, frozen=True):
     """The state of one guard, as reported by its replica."""
 
-    chain_id: KeyId
+    key_id: KeyId
     key_hash: bytes
     phase: GuardPhase
     roster_id: RosterId = NO_ROSTER

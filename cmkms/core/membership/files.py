@@ -107,7 +107,7 @@ def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[Members
         if proof.roster.id == marker.roster_id:
             return proof.roster
     return Roster(
-        chain_id=files.key_id,
+        key_id=files.key_id,
         key_hash=files.key_hash,
         number=marker.roster_id.number,
         previous=marker.link,  # Without `begins`, a roster uses `previous` as its link, so its ID matches the marker.
@@ -124,7 +124,7 @@ def read_legacy_change(files: GuardLocation) -> LegacyChange | None:
         return None
     if change is None:
         return None
-    is_for_this_key = (change.chain_id, change.key_hash) == (files.key_id, files.key_hash)
+    is_for_this_key = (change.key_id, change.key_hash) == (files.key_id, files.key_hash)
     return change if is_for_this_key else None
 
 
@@ -135,7 +135,7 @@ def parse_legacy_change(data: bytes) -> LegacyChange | None:
         if fields["format"] != _FORMAT:
             return None
         return LegacyChange(
-            chain_id=KeyId(parse_name(fields["chain_id"])),
+            key_id=KeyId(parse_name(fields["chain_id"])),
             key_hash=bytes.fromhex(fields["key_hash"]),
             number=int(fields["number"]),
             previous=bytes.fromhex(fields["previous_hash"]),

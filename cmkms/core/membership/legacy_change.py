@@ -17,7 +17,7 @@ from cmkms.core.votes.names import KeyId
 class LegacyChange(Struct, frozen=True):
     """A membership change as an older release represented it."""
 
-    chain_id: KeyId
+    key_id: KeyId
     key_hash: bytes
     number: int
     previous: bytes
@@ -32,7 +32,7 @@ class LegacyChange(Struct, frozen=True):
     @property
     def before(self) -> RosterId:
         """The ID of the old roster."""
-        return RosterId(self.number, roster_hash(self.chain_id, self.key_hash, self.previous, self.leaving))
+        return RosterId(self.number, roster_hash(self.key_id, self.key_hash, self.previous, self.leaving))
 
     @property
     def link(self) -> bytes:
@@ -42,13 +42,13 @@ class LegacyChange(Struct, frozen=True):
     @property
     def after(self) -> RosterId:
         """The ID of the next roster."""
-        return RosterId(self.number + 1, roster_hash(self.chain_id, self.key_hash, self.link, self.members))
+        return RosterId(self.number + 1, roster_hash(self.key_id, self.key_hash, self.link, self.members))
 
     @property
     def closed(self) -> PromiseRecord:
         """The equivalent promise record for a guard that adopted this change but never became active."""
         outgoing = Roster(
-            chain_id=self.chain_id,
+            key_id=self.key_id,
             key_hash=self.key_hash,
             number=self.number,
             previous=self.previous,
@@ -56,7 +56,7 @@ class LegacyChange(Struct, frozen=True):
             needed=majority(len(self.leaving)),
         )
         successor = Roster(
-            chain_id=self.chain_id,
+            key_id=self.key_id,
             key_hash=self.key_hash,
             number=self.number + 1,
             previous=outgoing.id.hash,

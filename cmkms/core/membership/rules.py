@@ -170,7 +170,7 @@ def derive_successor(
         return binding
     _check_legacy_changes(roster, promises.values(), plan)
     return Roster(
-        chain_id=roster.chain_id,
+        key_id=roster.key_id,
         key_hash=roster.key_hash,
         number=roster.number + 1,
         previous=roster.id.hash,

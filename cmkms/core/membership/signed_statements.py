@@ -265,7 +265,7 @@ def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -
                 continue
             voted = promise.voted.choice
         # The next roster may start at this watermark, so drop any sign-bytes that a guard could not have accepted.
-        watermark = sanitized_watermark(promise.watermark, roster.chain_id)
+        watermark = sanitized_watermark(promise.watermark, roster.key_id)
         is_replacement = promise.file_id != member.file_id
         reported.append(Statement(member.id, ballot, watermark, voted, is_replacement))
     return reported

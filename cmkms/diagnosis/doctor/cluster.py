@@ -17,9 +17,9 @@ from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, PeerStatus
 from cmkms.monitoring.times import to_minute
 from cmkms.nodes.rpc.agreement import combine
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
-from cmkms.nodes.rpc.standing import Standing
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems.host import (
@@ -106,9 +106,9 @@ def _diagnose_peer(peer: PeerStatus, notes: str, own_release: str) -> Finding:
 def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding]:
     """Check that our key for the node's chain is in that chain's validator set."""
     try:
-        standing = Standing(rpc)
-        node = standing.node
-        network = standing.network
+        snapshot = ChainSnapshot(rpc)
+        node = snapshot.node
+        network = snapshot.network
         keys = [loaded for loaded in all_keys if signs_for(loaded.config.id, network)]
         if not keys:
             ours = ", ".join(dict.fromkeys(key.config.chain_id for key in all_keys))
@@ -116,9 +116,9 @@ def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding
             other = node.endpoint.quote(network)
             yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
             return
-        if standing.is_catching_up:
+        if snapshot.is_catching_up:
             yield Finding.of("doubt", "validator", RpcCatchingUp(node.name))
-        yield from _diagnose_validator_set(standing, keys)
+        yield from _diagnose_validator_set(snapshot, keys)
     except RpcError as error:
         yield Finding("bad", "validator", str(error))
 
@@ -168,9 +168,9 @@ def _summarize_sentries(chain_id: str, sentries: list[str], problems: list[str])
     return Finding.of("doubt", "rpc", NoSentry(chain_id))
 
 
-def _diagnose_validator_set(standing: Standing, keys: list[LoadedKey]) -> Iterator[Finding]:
-    node = standing.node
-    powers = standing.powers
+def _diagnose_validator_set(snapshot: ChainSnapshot, keys: list[LoadedKey]) -> Iterator[Finding]:
+    node = snapshot.node
+    powers = snapshot.powers
     # During a rotation, only one of the keys is in the set.
     current = next((loaded for loaded in keys if loaded.key.address.upper() in powers), keys[0])
     chain_id = current.config.chain_id

@@ -22,6 +22,7 @@ from cmkms.diagnosis.status.spare_nodes import relay_problems, shared_addresses,
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     Inclusion,
+    InclusionState,
     LastSigned,
     PubKey,
     RpcStatus,
@@ -196,7 +197,7 @@ class ChainStatuses:
         else:
             signed = self._recent.requests.last_signed(key.chain_id)
             inclusion = unchecked(signed.when if signed else None, now)
-        if inclusion.state == "not-due" or not key.is_active:
+        if inclusion.state == InclusionState.NOT_DUE or not key.is_active:
             self._excused_at[key] = now
         # Count from the last new height that was signed, or from the last time that no vote was due.
         idle_since = max(blocks.advanced_at, self._excused_at.get(key, key.opened_at))

@@ -11,8 +11,8 @@ counts only if more of the sentry's peers are stuck at its height than the opera
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from cmkms.common.reports import OTHER_NODE, SignEvent
-from cmkms.monitoring.chain_status import Inclusion
+from cmkms.common.reports import RejectedBecause, SignEvent, SignResult
+from cmkms.monitoring.chain_status import Inclusion, InclusionState
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import duration
@@ -68,7 +68,11 @@ class Observations(NamedTuple):
         """The request of the node that is furthest ahead. Of two equal requests, one that was signed counts."""
         highest_signed = max(self.signed_at, default=0)
         # A node that is refused in another one's favor, but is not behind, may be on an earlier chain.
-        votes = (vote for vote in self.last_votes if vote.reason != OTHER_NODE or vote.height <= highest_signed)
+        votes = (
+            vote
+            for vote in self.last_votes
+            if vote.reason != RejectedBecause.OTHER_NODE or vote.height <= highest_signed
+        )
         return max(votes, key=lambda vote: (vote.hrs, vote.is_signed), default=None)
 
 
@@ -77,18 +81,20 @@ def unchecked(signed_at: float | None, now: float) -> Inclusion:
     last = "no vote has been signed since this replica started"
     if signed_at is not None:
         last = f"the last vote was signed {duration(max(0.0, now - signed_at))} ago"
-    return Inclusion("unchecked", f"{last}; inclusion is not checked, because `rpc` is not set")
+    return Inclusion(InclusionState.UNCHECKED, f"{last}; inclusion is not checked, because `rpc` is not set")
 
 
 def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
     height = seen.blocks.included.height
     if seen.report is not None and seen.report.is_outside:
-        return Inclusion("not-due", "no vote is due outside the active set", height)
+        return Inclusion(InclusionState.NOT_DUE, "no vote is due outside the active set", height)
     if _is_inclusion_recent(seen, now):
-        return Inclusion("included", f"block {height} has this validator's precommit", height)
+        return Inclusion(InclusionState.INCLUDED, f"block {height} has this validator's precommit", height)
     problem = _why_absent(seen, now)
     is_excused = isinstance(problem, ChainHalted | LongBlock)
-    return Inclusion("not-due" if is_excused else "unconfirmed", str(problem), height, problem.code)
+    return Inclusion(
+        InclusionState.NOT_DUE if is_excused else InclusionState.UNCONFIRMED, str(problem), height, problem.code
+    )
 
 
 def _is_inclusion_recent(seen: Observations, now: float) -> bool:
@@ -153,7 +159,7 @@ def _why_stopped(tip: int, stopped: Sequence[Standstill], seen: Observations) ->
     start_of_next_height = (tip + 1, 0, 0)
     needed_after = max(start_of_next_height, (vote_on_chain.height, vote_on_chain.round, int(vote_on_chain.step)))
     if vote is not None and vote.hrs > needed_after:
-        if vote.result == "refused":
+        if vote.result == SignResult.REFUSED:
             return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail, seen.name_node(vote.who))
         if _has_preempted(vote, seen.last_votes):
             return VoteUndelivered(vote.kind, vote.height, vote.round, vote.who)
@@ -165,7 +171,9 @@ def _why_stopped(tip: int, stopped: Sequence[Standstill], seen: Observations) ->
 
 def _has_preempted(vote: SignEvent, last_votes: Iterable[SignEvent]) -> bool:
     """Return True if a vote was signed, and another node was last refused at that height."""
-    return vote.is_signed and any(other.result == "refused" and other.height == vote.height for other in last_votes)
+    return vote.is_signed and any(
+        other.result == SignResult.REFUSED and other.height == vote.height for other in last_votes
+    )
 
 
 def _proves_halt(standstill: Standstill, own_node_count: int) -> bool:

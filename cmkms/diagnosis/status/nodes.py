@@ -4,7 +4,7 @@ from collections.abc import Container, Mapping, Sequence
 from operator import attrgetter
 from typing import Final
 
-from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
+from cmkms.common.reports import LinkReport, NodeSeen, NodeState, SignEvent, SignKind
 from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.problems import Problem
@@ -27,7 +27,7 @@ def node_statuses(
     """Return a status for each node. `links` is keyed by replica and address."""
     nodes = []
     for address, views in by_address(seen).items():
-        serving = tuple(sorted(replica for replica, view in views.items() if view.state == "served"))
+        serving = tuple(sorted(replica for replica, view in views.items() if view.state == NodeState.SERVED))
         # An unserved node is described by whichever replicas last measured it.
         reporters = serving or views
         reports = [links[replica, address] for replica in reporters if (replica, address) in links]
@@ -63,7 +63,7 @@ def last_votes(requests: Sequence[CompletedRequest]) -> list[SignEvent]:
 
     That need not be the last one on record, because a relay's copies and the peers' reports arrive out of order.
     """
-    votes = [request for request in requests if request.event.kind != "proposal"]
+    votes = [request for request in requests if request.event.kind != SignKind.PROPOSAL]
     last_recorded_at = {vote.event.who: vote.when for vote in votes}
     recent = (vote.event for vote in votes if vote.when >= last_recorded_at[vote.event.who] - _REORDERED_SECONDS)
     highest_by_node = {event.who: event for event in sorted(recent, key=attrgetter("hrs"))}
@@ -75,7 +75,7 @@ def without_lost_races(requests: Sequence[CompletedRequest], seen: Seen) -> Sequ
 
     Keep them if no connected node is getting signatures, as when that other node has since disconnected.
     """
-    served = {view.address for views in seen.values() for view in views if view.state == "served"}
+    served = {view.address for views in seen.values() for view in views if view.state == NodeState.SERVED}
     latest = {request.event.who: request.event for request in requests if request.event.who in served}
     if not any(event.is_signed for event in latest.values()):
         return requests

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.common.reports import OTHER_NODE, NodeSeen, SignEvent, Stage, Stall
+from cmkms.common.reports import NodeSeen, NodeState, RejectedBecause, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, Step
 from cmkms.diagnosis.findings import Findings
 from cmkms.monitoring.chain_status import ChainStatus
@@ -113,7 +113,7 @@ class ChainView(ClusterView, frozen=True):
     @property
     def served(self) -> int:
         """The number of node connections in use across all replicas."""
-        return sum(node.state == "served" for seen in self.nodes.values() for node in seen)
+        return sum(node.state == NodeState.SERVED for seen in self.nodes.values() for node in seen)
 
     @property
     def next_hrs(self) -> HRS:
@@ -183,7 +183,7 @@ def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
     isolated = {
         replica
         for replica, seen in view.nodes.items()
-        if seen and all(node.state == "away" and node.seconds >= ELSEWHERE_SECONDS for node in seen)
+        if seen and all(node.state == NodeState.AWAY and node.seconds >= ELSEWHERE_SECONDS for node in seen)
     }
     if not isolated or not view.served:
         return view.participants
@@ -265,12 +265,12 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     if refused is None:
         return None
     node = view.name_node(refused.who)
-    if refused.reason == "ceiling":
+    if refused.reason == RejectedBecause.CEILING:
         return NodeTooHigh(refused.height, watermark.height, node)
     # Only an initial watermark is at the last round of its height.
     if watermark.round == MAX_ROUND and refused.height <= watermark.height:
         return StartsLater(watermark.height + 1, refused.height, node)
-    if refused.reason not in {"regression", OTHER_NODE}:
+    if refused.reason not in {RejectedBecause.REGRESSION, RejectedBecause.OTHER_NODE}:
         return None
     if (refused.height, refused.round) >= (watermark.height, watermark.round):
         return None  # The node is not behind the watermark, so the refusal concerns only this one vote.

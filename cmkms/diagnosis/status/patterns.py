@@ -5,7 +5,7 @@ from functools import reduce
 from operator import and_
 from typing import Final
 
-from cmkms.common.reports import SignEvent, Stage
+from cmkms.common.reports import SignEvent, SignResult, Stage
 from cmkms.monitoring.miss_causes import CAUSES
 from cmkms.monitoring.missed_blocks import RECENT_BLOCKS, STREAK, MissedBlocks, Missing
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
@@ -37,7 +37,7 @@ def typical_timeline(evidence: Evidence) -> Mapping[Stage, float]:
 def persistent_refusal(requests: Sequence[CompletedRequest], now: float) -> SignEvent | None:
     """Return the last refused request if nothing was signed recently or every node is persistently refused."""
     recent = [request for request in requests if now - request.when <= _RECENT_SECONDS]
-    if not recent or recent[-1].event.result != "refused":
+    if not recent or recent[-1].event.result != SignResult.REFUSED:
         return None
     last = recent[-1]
     if not any(request.event.is_signed for request in recent):
@@ -55,7 +55,7 @@ def _refused_since(requests: Sequence[CompletedRequest]) -> dict[str, float | No
         node = request.event.who
         if request.event.is_signed:
             since[node] = None
-        elif request.event.result == "refused" and since.get(node) is None:
+        elif request.event.result == SignResult.REFUSED and since.get(node) is None:
             since[node] = request.when
     return since
 

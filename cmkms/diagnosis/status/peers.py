@@ -17,7 +17,7 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.problems import Problem
 from cmkms.problems.guards import Offline, Silent
 from cmkms.problems.host import DiskSlow, PeerDiskSlow, ReplicaPaused
-from cmkms.replica.home.guard_status import guard_state_name
+from cmkms.replica.home.guard_status import guard_state
 
 _RECONNECT_SECONDS: Final = 3.0
 """How long after a pause the peers may still appear to be offline."""
@@ -89,8 +89,8 @@ def _page(other: OtherReplica | None) -> str | None:
 def _guard(report: GuardStatus) -> PeerGuardStatus:
     hrs = report.hrs
     return PeerGuardStatus(
-        chain_id=report.chain_id,
-        state=guard_state_name(report.phase, report.roster_id),
+        chain_id=report.key_id,
+        state=guard_state(report.phase, report.roster_id),
         generation=report.roster_id.number,
         sequence=report.sequence,
         height=hrs.height,

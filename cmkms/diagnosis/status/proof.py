@@ -1,5 +1,6 @@
 """Report what an operator must do before the next vote is signed, and the evidence for a confirmation."""
 
+from cmkms.common.reports import NodeState, RejectedBecause, SignResult
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER
 from cmkms.diagnosis.status.obstacles import UNANSWERED_SECONDS, ChainView, exclusion
@@ -38,7 +39,7 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     # minutes to reach the vote again.
     request_age = now - abandoned.when
     nodes = key.nodes.by_replica
-    connection_ages = [node.seconds for seen in nodes.values() for node in seen if node.state == "served"]
+    connection_ages = [node.seconds for seen in nodes.values() for node in seen if node.state == NodeState.SERVED]
     is_same_node = any(age + ELSEWHERE_SECONDS >= request_age for age in connection_ages)
     relies_on_confirmation = any(guard.is_confirmed for guard in key.proof_forecast.unverified.values())
     if is_same_node and relies_on_confirmation and confirmed is not None:
@@ -63,12 +64,12 @@ def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) 
     is_committed = event.height <= view.standing.height
     if is_committed or event.height < view.next_hrs.height:
         return False
-    if event.result != "refused":
+    if event.result != SignResult.REFUSED:
         # A node that is merely stopped leaves a request behind too, but without having waited long for it.
         return abandoned.waited >= UNANSWERED_SECONDS
     # The only refusal that can be lifted is that of a skipped height, by an operator's confirmation.
     confirmed = key.skipped_heights.confirmed
-    return event.reason == "sealed" and confirmed is not None and confirmed.height <= event.height
+    return event.reason == RejectedBecause.BLOCKED and confirmed is not None and confirmed.height <= event.height
 
 
 def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | None:

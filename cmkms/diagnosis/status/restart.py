@@ -10,6 +10,7 @@ from itertools import combinations
 
 from msgspec.structs import replace
 
+from cmkms.common.reports import NodeState
 from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.monitoring.health import Participant, absences, fault_tolerance
 from cmkms.problems import Problem
@@ -38,7 +39,9 @@ def restart_risks(key: OpenKey, nodes: Sequence[ValidatorNode], *, is_on_standby
 
 def _has_running_node(key: OpenKey) -> bool:
     """Return True if a node is being served, or is listening and about to accept its next signer."""
-    return key.nodes.is_served or any(node.state == "waits" for seen in key.nodes.by_replica.values() for node in seen)
+    return key.nodes.is_served or any(
+        node.state == NodeState.WAITING for seen in key.nodes.by_replica.values() for node in seen
+    )
 
 
 def _missing_reports(key: OpenKey, members: Sequence[Participant]) -> Iterator[Problem]:
@@ -68,7 +71,7 @@ def _for_next_vote(
     isolated = {
         member
         for member, seen in key.nodes.by_replica.items()
-        if all(node.state == "away" or node.address in idle for node in seen)
+        if all(node.state == NodeState.AWAY or node.address in idle for node in seen)
     }
     for member in members:
         proof = NeedsProof() if member.replica in unproven else None

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import NodeSeen, NodeState
 from cmkms.diagnosis.status.nodes import Seen, by_address
 from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.monitoring.node_restarts import RESTART_WINDOW_SECONDS
@@ -49,7 +49,7 @@ def spare_node_problems(
         is_out = absence.seconds >= _RESTART_SECONDS or absence.dropouts > _MAX_DROPOUTS
         if node.address == silent_node:
             yield SpareNodeSilent(node.address)
-        elif states == {"waits"} and not node.id:
+        elif states == {NodeState.WAITING} and not node.id:
             continue  # This may be a standby's own address for the node that another replica serves.
         elif absence.restarts > _MAX_RESTARTS:
             yield SpareNodeRestarts(node.address, absence.restarts, RESTART_WINDOW_SECONDS / 60)
@@ -57,7 +57,7 @@ def spare_node_problems(
             # No node votes while the chain is halted, but one that cannot be reached is lost even then.
             seconds_unserved = max(view.seconds for view in views[node.address].values())
             if is_out or seconds_unserved >= _RESTART_SECONDS:
-                yield SpareNodeIdle(node.address) if "waits" in states else SpareNodeDown(node.address)
+                yield SpareNodeIdle(node.address) if NodeState.WAITING in states else SpareNodeDown(node.address)
         elif is_out:
             others_height = max((other.last_height or 0 for other in nodes if other is not node), default=0)
             yield _why_absent(node, absence, others_height)
@@ -111,6 +111,6 @@ def shared_addresses(nodes: Sequence[ValidatorNode], ids: Mapping[tuple[str, str
 
 def _is_left_out(replica: str, views: Mapping[str, NodeSeen]) -> bool:
     """Return True if a relay has been serving other replicas for a while, but not this one, which may not list it."""
-    seconds_served = max(view.seconds for view in views.values() if view.state == "served")
+    seconds_served = max(view.seconds for view in views.values() if view.state == NodeState.SERVED)
     seconds_unserved = views[replica].seconds if replica in views else seconds_served
     return min(seconds_served, seconds_unserved) >= _RESTART_SECONDS

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from cmkms.config.model import NodeConfig
 from cmkms.diagnosis.findings import Findings
 from cmkms.diagnosis.status.restart import restart_risks
-from cmkms.monitoring.chain_status import Inclusion
+from cmkms.monitoring.chain_status import Inclusion, InclusionState
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.problems.inclusion import ForkHasOtherKey
 from cmkms.replica.key.open_key import OpenKey
@@ -50,7 +50,7 @@ def on_standby(found: Findings, key: OpenKey, running: OpenKey) -> Findings:
         awaits_block=False,
         lock_notice="",
         restart_risks=restart_risks(key, (), is_on_standby=True),
-        inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),
+        inclusion=Inclusion(InclusionState.STANDBY, f"on standby, because its node is running {running.chain_id}"),
     )
     warnings = () if key.address == running.address else (ForkHasOtherKey(running.chain_id),)
     return replace(found, chain=chain, sentries=(), warnings=warnings)

@@ -8,7 +8,8 @@ from typing import Final
 from prometheus_client import Metric
 
 from cmkms.common.steps import Steps
-from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus, GuardState
+from cmkms.monitoring.events import ConnectionPhase
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
@@ -160,8 +161,8 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_heights_voted_nil", labels, chain.nil_heights
         for name, value in _on_chain_gauges(chain.on_chain) if chain.on_chain else ():
             yield name, labels, value
-        yield "cmkms_activated", labels, chain.guard.state not in {"unborn", "bound"}
-        yield "cmkms_guard_armed", labels, chain.guard.state == "armed"
+        yield "cmkms_activated", labels, chain.guard.state not in {GuardState.NOT_ACTIVATED, GuardState.ACTIVATING}
+        yield "cmkms_guard_armed", labels, chain.guard.state == GuardState.ACTIVE
         yield "cmkms_fuse_tripped", labels, chain.guard.fuse is not None
         yield "cmkms_key_sound", labels, not chain.key_notice
         yield "cmkms_can_sign", labels, chain.can_sign
@@ -170,13 +171,13 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_guards_answering", labels, sum(not member.guard for member in chain.participants)
         yield "cmkms_guards_needed", labels, chain.needed
         for node in chain.connections:
-            yield "cmkms_privval_connected", labels | {"addr": node.address}, node.state == "connected"
+            yield "cmkms_privval_connected", labels | {"addr": node.address}, node.state == ConnectionPhase.CONNECTED
             if node.relay:
                 for replica in replica_ids:
                     per_replica = labels | {"addr": node.address, "replica": replica}
                     yield "cmkms_privval_relay_asks", per_replica, replica == node.relay
         for peer in status.peers:
             guard = peer_guards.get((peer.id, chain.chain_id))
-            armed = peer.connected and guard is not None and guard.state == "armed"
+            armed = peer.connected and guard is not None and guard.state == GuardState.ACTIVE
             yield "cmkms_peer_guard_armed", labels | {"peer": peer.id}, armed
             yield "cmkms_peer_guard_height", labels | {"peer": peer.id}, guard.height if guard else 0

@@ -10,10 +10,11 @@ from statistics import median
 from time import time
 from typing import Any, Final
 
+from cmkms.common.reports import SignResult
 from cmkms.common.steps import Steps
 from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import Row, chain_details, chain_rows, replica_rows, without_node_ids
-from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus, InclusionState
 from cmkms.monitoring.history import History
 from cmkms.monitoring.http.template import load_template
 from cmkms.monitoring.missed_blocks import BlockState, StripBlock
@@ -29,8 +30,8 @@ _BLOCK_STYLES: Final = {
     "signed": "signed",
     "unconfirmed": "signed, inclusion not checked",
     "missed": "missed",
-    "not-due": "no vote due",
-    "unchecked": "not yet checked",
+    InclusionState.NOT_DUE: "no vote due",
+    InclusionState.UNCHECKED: "not yet checked",
 }
 """The legend of the block strip, by CSS class."""
 
@@ -117,7 +118,7 @@ def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
     x = _BAR_WIDTH * (_BARS - len(requests))
     for request in requests:
         event = request.event
-        is_lost = event.result in {"refused", "gone"}
+        is_lost = event.result in {SignResult.REFUSED, SignResult.ABANDONED}
         # A latency of 1 s fills the plot, and so does a request that got no signature.
         percent = 100.0 if is_lost else 100 * (1 + log10(max(event.seconds, 1e-9)) / _DECADES)
         if percent < 100:  # noqa: PLR2004 - full height, in percent

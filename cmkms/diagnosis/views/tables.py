@@ -11,14 +11,17 @@ from msgspec import Struct
 
 from cmkms.common.reports import KeyState
 from cmkms.diagnosis.summary import worst_first
-from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus, GuardState
 from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, describe_guard
 from cmkms.monitoring.timeline import describe_stages
 from cmkms.monitoring.times import duration, short_duration, unix
 from cmkms.monitoring.verdict import Outcome, Tone
 from cmkms.problems.keys import KeyMissing
+from cmkms.replica.filters.ruling import Action
 
-_TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing", "unverified"})
+_TRANSIENT_STATES: Final = frozenset(
+    {GuardState.NOT_ACTIVATED, GuardState.ACTIVATING, GuardState.CHANGING_MEMBERSHIP, "missing", "unverified"}
+)
 """Guard states that need no repair. "missing" means that the replica does not sign for a chain, or not yet."""
 
 
@@ -52,8 +55,8 @@ def chain_details(chain: ChainStatus, now: float) -> Iterator[Detail]:
         yield Detail("rotation", chain.rotation, Priority.NORMAL)
     vote = f"{last.height}/{last.round} {last.kind}" if (last := chain.last_signed) else "nothing"
     yield Detail("last signed", ", ".join(filter(None, (vote, _age(chain, now)))), Priority.HIGH)
-    if (check := chain.guard.verification) and check.outcome in {"wait", "skip"}:
-        action = "holding" if check.outcome == "wait" else "skipping"
+    if (check := chain.guard.verification) and check.outcome in {Action.WAIT, Action.SKIP}:
+        action = "holding" if check.outcome == Action.WAIT else "skipping"
         yield Detail("unverified", f"{action} height {check.height}: {check.reason} ({check.rule})", Priority.LOW)
     for index, text in enumerate(_nodes(chain)):
         yield Detail("nodes" if index == 0 else "", text, Priority.NORMAL)
@@ -195,7 +198,7 @@ def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
 
 
 def _tone(states: list[str]) -> Literal["", "soft", "bad"]:
-    unready = {*states} - {"armed"}
+    unready = {*states} - {GuardState.ACTIVE}
     if unready - _TRANSIENT_STATES:
         return "bad"
     return "soft" if unready else ""
@@ -229,20 +232,20 @@ def _guard_state(replica: str, guard: PeerGuardStatus, chain: ChainStatus | None
     if guard.may_have_lost_votes and (is_suffering or chain.needs_proof(replica)):
         return "unverified"
     has_guard_problem = any(member.guard for member in chain.participants if member.replica == replica)
-    return "not voting" if guard.state == "armed" and has_guard_problem else guard.state
+    return "not voting" if guard.state == GuardState.ACTIVE and has_guard_problem else guard.state
 
 
 def _height(status: NodeStatus, replica: PeerStatus) -> int:
     """Return the height of a replica's only guard."""
     guard = replica.guards[0]
     chain = next((chain for chain in status.chains if chain.chain_id == guard.chain_id), None)
-    if chain is None or guard.state != "armed":
+    if chain is None or guard.state != GuardState.ACTIVE:
         return guard.height
     return min(guard.height, chain.signed_height)  # An active guard may have accepted a vote that was never signed.
 
 
 def _describe_guards(states: list[str]) -> str:
-    counts = Counter("ready" if state == "armed" else describe_guard(state) for state in states)
+    counts = Counter("ready" if state == GuardState.ACTIVE else describe_guard(state) for state in states)
     return ", ".join(f"{count} {text}" if len(counts) > 1 else text for text, count in counts.most_common())
 
 

@@ -9,7 +9,7 @@ from prometheus_client import Counter, Gauge, Histogram, generate_latest
 
 from cmkms import __version__
 from cmkms.common.binary import inert
-from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.repeat_filter import RepeatFilter
@@ -30,7 +30,7 @@ class RelayMonitor:
         self._log = log
         self._node = node
         self._connected_replicas = order
-        self.node_state = "dialling"
+        self.node_state = ConnectionPhase.DIALING
         self._node_detail = ""
         self._last_responder = ""
         self.trouble = ""
@@ -119,7 +119,7 @@ class RelayMonitor:
         if event.reason:
             if times := repeats.should_log(event.reason, time.monotonic()):
                 self._log.warning(f"node: {event.reason}", addr=self._node, detail=event.detail, times=times)
-        elif event.state == "connected":
+        elif event.state == ConnectionPhase.CONNECTED:
             repeats.resolve()
             self._log.info("node connected", addr=self._node)
 
@@ -137,7 +137,7 @@ class RelayMonitor:
 
     def problems(self) -> list[str]:
         problems: list[str] = []
-        if self.node_state != "connected":
+        if self.node_state != ConnectionPhase.CONNECTED:
             problems.append(f"the node at {self._node}: {self._node_detail or 'no request yet'}")
         if not self._connected_replicas():
             reason = self.trouble or "check the replicas' validator_addr and the firewall"
@@ -161,7 +161,7 @@ class RelayMonitor:
     def expose(self) -> bytes:
         """Return the body of `GET /metrics`."""
         connected = self._connected_replicas()
-        self._node_connected.set(self.node_state == "connected")
+        self._node_connected.set(self.node_state == ConnectionPhase.CONNECTED)
         for replica in self._names.values():
             self._replica_connected.labels(replica).set(replica in connected)
         return generate_latest(self._registry)

@@ -15,7 +15,7 @@ from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.identity import Identity
 from cmkms.keys.types import address_of
-from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry, wait_until
 from cmkms.nodes.connection import Connector, NodeConnection
@@ -152,7 +152,7 @@ class Relay:
 
     def connection(self, event: ConnectionEvent) -> None:
         self.monitor.connection(event)
-        if event.state == "connected":
+        if event.state == ConnectionPhase.CONNECTED:
             self._listener.start_handshakes()
         else:
             # The node may use another signer from now on, so the guards must know at once.
@@ -173,7 +173,7 @@ class Relay:
     async def _wait_for_node(self, *, is_listening: bool) -> None:
         """Wait until the node is listening, or until it is not. It counts as listening once a dial has succeeded."""
         while True:
-            has_reached_node = self.monitor.node_state != "dialling"
+            has_reached_node = self.monitor.node_state != ConnectionPhase.DIALING
             if has_reached_node == is_listening:
                 return
             self._node_state_changed.clear()
@@ -258,7 +258,7 @@ class RelayedConnection(NodeConnection):
         Until the pending request is answered, reading continues, so that a lost node is noticed at once. Return False
         if the node is not connected, or does not become idle in time.
         """
-        if self.state == "connected":
+        if self.state == ConnectionPhase.CONNECTED:
             self._is_draining = True
             await wait_until(lambda: self.ended.done() or self._pause_if_idle(), MAX_RESPONSE_SECONDS, _POLL_SECONDS)
         return self._pause_if_idle()
@@ -272,7 +272,11 @@ class RelayedConnection(NodeConnection):
 
     def export(self) -> OpenConnection | None:
         """Describe this connection for a successor, or return None unless the node is between two requests."""
-        if self.state != "connected" or self._pending is not None or (session := self._session.export()) is None:
+        if (
+            self.state != ConnectionPhase.CONNECTED
+            or self._pending is not None
+            or (session := self._session.export()) is None
+        ):
             return None
         return export(self._transport, ConnectionState(session, node=self._dispatcher.export()))
 

@@ -8,9 +8,9 @@ from msgspec import Struct
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc import slashing
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
-from cmkms.nodes.rpc.standing import Standing
 
 
 class Needed(Struct, frozen=True):
@@ -39,25 +39,25 @@ KeyUsage = Needed | Unused | Unknown
 def read_key_usage(url: str, key_id: KeyId, pub_key: bytes, last_vote: int) -> KeyUsage:
     """Return what a node knows about a key. `last_vote` is a height that the chain is known to have reached."""
     try:
-        standing = Standing(url).for_key(key_id)
-        if finding := _find_key(standing, pub_key):
-            return Needed(standing.node.name, standing.height, finding)
-        standing.require_current(last_vote)  # Absence from the set proves something only if the node is up to date.
+        snapshot = ChainSnapshot(url).for_key(key_id)
+        if finding := _find_key(snapshot, pub_key):
+            return Needed(snapshot.node.name, snapshot.height, finding)
+        snapshot.require_current(last_vote)  # Absence from the set proves something only if the node is up to date.
     except RpcError as error:
         return Unknown(str(error))
-    return Unused(standing.powers)
+    return Unused(snapshot.powers)
 
 
-def _find_key(standing: Standing, pub_key: bytes) -> str | None:
+def _find_key(snapshot: ChainSnapshot, pub_key: bytes) -> str | None:
     """Return how the chain uses a key, in words that follow "the key", or None if the node shows no use of it."""
     address = address_of(pub_key)
-    if address in standing.powers:
+    if address in snapshot.powers:
         return "is in the validator set"
     # An update takes effect two blocks later, so `/validators` does not show the latest block's updates yet.
     with suppress(RpcError):  # Many nodes discard their block results.
-        if standing.node.adds_validator(standing.latest_block, pub_key):
+        if snapshot.node.adds_validator(snapshot.latest_block, pub_key):
             return "is about to enter the validator set"
-    if _is_jailed(standing.node, bytes.fromhex(address)):
+    if _is_jailed(snapshot.node, bytes.fromhex(address)):
         return "belongs to a jailed validator"
     return None
 

@@ -1,5 +1,6 @@
 """Handlers for key activation. A key can never be activated below a watermark known to any replica."""
 
+from cmkms.common.reports import NodeState
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, WatermarkKind, watermark_defect
 from cmkms.core.guard.status import GuardPhase
@@ -89,7 +90,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         peer_list_error=explain_outdated(outdated) if outdated else "",
         absent=absent(others, open_key.key_id),
         node_count=peer_node_count + replica.count_nodes(),
-        chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
+        chain_node_count=sum(node.state == NodeState.SERVED for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=may_be_retrying,
         requested_height=max(open_key.highest_request, open_key.requested_hrs.height, height_after_signature),

@@ -25,7 +25,7 @@ from cmkms.replica.control.requests import (
     PlanChange,
     RenewGuard,
 )
-from cmkms.replica.home.guard_status import guard_state_name
+from cmkms.replica.home.guard_status import guard_state
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.proof_forecast import Prospect
 from cmkms.replica.replica import Replica
@@ -175,4 +175,4 @@ def _progress(key: OpenKey) -> Progress:
 
 def _describe_guard(report: GuardStatus) -> str:
     detail = f"; {report.reason}" if report.reason else ""
-    return f"{guard_state_name(report.phase, report.roster_id)}, at {report.hrs}{detail}"
+    return f"{guard_state(report.phase, report.roster_id)}, at {report.hrs}{detail}"

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.reports import TrustState
 from cmkms.core.guard.host import Objection
 from cmkms.core.guard.observation import ByNode, ChainObservation, VoteObservation, with_node
 from cmkms.core.guard.peer_recovery import intact_reports
@@ -35,7 +36,7 @@ from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
 from cmkms.replica.filters.inquiry import Inquiry
 from cmkms.replica.filters.node_evidence import NodeEvidence
 from cmkms.replica.filters.rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
-from cmkms.replica.filters.ruling import Action, Ruling, TrustState
+from cmkms.replica.filters.ruling import Action, Ruling
 from cmkms.replica.filters.vote_case import Case, LocalKnowledge
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 

@@ -19,8 +19,8 @@ from cmkms.core.guard.roster_id import NO_ROSTER, key_hash, roster_hash
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.file import UntypedKeyError
 from cmkms.keys.types import address_of, type_of
+lazy from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 lazy from cmkms.nodes.rpc.endpoint import RpcError
-lazy from cmkms.nodes.rpc.standing import Standing
 
 
 def load_typed[Result](home: Home, settings: ChainConfig, load: Callable[[KeyReference], Result]) -> Result:
@@ -58,7 +58,7 @@ def ask_chain(untyped: UntypedKeyError, rpcs: Iterable[str], remedy: str) -> byt
     reason = "there is no RPC endpoint to ask"
     for url in rpcs:
         try:
-            powers = Standing(url).powers
+            powers = ChainSnapshot(url).powers
         except RpcError as error:
             error_type = UnavailableError
             reason = f"the chain cannot be asked ({error})"

@@ -39,10 +39,10 @@ class GuardIndex:
             record = readable_record(path) if os.path.lexists(path) else None
             if record is None:
                 continue
-            is_in_own_directory = path == home.guard_file(record.chain_id)
+            is_in_own_directory = path == home.guard_file(record.key_id)
             if is_in_own_directory:
                 self._indexed.add(name)
-                self._by_chain[record.chain_id].add(name)
-                self._by_chain[chain_of(record.chain_id)].add(name)
-            if any(signs_for(record.chain_id, chain_id) for chain_id in chain_ids):
+                self._by_chain[record.key_id].add(name)
+                self._by_chain[chain_of(record.key_id)].add(name)
+            if any(signs_for(record.key_id, chain_id) for chain_id in chain_ids):
                 yield path, record

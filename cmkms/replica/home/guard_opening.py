@@ -48,6 +48,7 @@ from cmkms.keys.guard_files import (
     predates_roster,
     read_home_state,
 )
+from cmkms.monitoring.chain_status import GuardState
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import (
     ForeignGuard,
@@ -260,8 +261,8 @@ def _objections(
 ) -> tuple[Problem, ...]:
     """Return every reason to refuse a readable guard file, most serious first. If there are none, it is usable."""
     objections: list[Problem | None] = []
-    if record.chain_id != files.key_id:
-        objections.append(ForeignGuard(files.path, "chain", record.chain_id, files.key_id, recovery_hint(files)))
+    if record.key_id != files.key_id:
+        objections.append(ForeignGuard(files.path, "chain", record.key_id, files.key_id, recovery_hint(files)))
     if record.member_id != files.member_id:
         objections.append(ForeignGuard(files.path, "replica", record.member_id, files.member_id, recovery_hint(files)))
     if record.key_hash != files.key_hash:
@@ -303,8 +304,8 @@ def _creation_objection(
 def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
     """Refuse a key that has a guard under another name (even if removed), since two guards could double-sign."""
     for path, record in index.guards_beside(files.home, files.key_id):
-        if record.key_hash == files.key_hash and record.chain_id != files.key_id:
-            return KeyHasAnotherName(files.key_id, record.chain_id, path)
+        if record.key_hash == files.key_hash and record.key_id != files.key_id:
+            return KeyHasAnotherName(files.key_id, record.key_id, path)
     return None
 
 
@@ -475,14 +476,14 @@ class GuardReport(Struct, frozen=True):
     def state(self) -> str:
         """One of "missing", "unbound", "bound", "moved", "armed" or "fused". See `problems` for other faults."""
         if self.disabled is not None:
-            return "fused"
+            return GuardState.DISABLED
         if self.record is None:
             return "missing"
         if self.record.armed:
-            return "armed"
+            return GuardState.ACTIVE
         if self.record.roster_id.number > FIRST_ROSTER:
-            return "moved"
-        return "bound" if self.record.roster_id.number == FIRST_ROSTER else "unbound"
+            return GuardState.CHANGING_MEMBERSHIP
+        return GuardState.ACTIVATING if self.record.roster_id.number == FIRST_ROSTER else "unbound"
 
 
 def inspect_guard(files: GuardFiles) -> GuardReport:

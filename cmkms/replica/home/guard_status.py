@@ -5,23 +5,22 @@ from typing import Final
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase
-from cmkms.monitoring.chain_status import DisabledStatus, OwnGuardStatus, VerificationStatus
+from cmkms.monitoring.chain_status import DisabledStatus, GuardState, OwnGuardStatus, VerificationStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.replica.filters.vote_filters import VoteFilters
 
 _STATES: Final = {
-    GuardPhase.REFUSED: "refused",
-    GuardPhase.UNBOUND: "unborn",
-    GuardPhase.BOUND: "bound",
-    GuardPhase.ARMED: "armed",
-    GuardPhase.DISABLED: "fused",
+    GuardPhase.REFUSED: GuardState.UNUSABLE,
+    GuardPhase.UNBOUND: GuardState.NOT_ACTIVATED,
+    GuardPhase.BOUND: GuardState.ACTIVATING,
+    GuardPhase.ARMED: GuardState.ACTIVE,
+    GuardPhase.DISABLED: GuardState.DISABLED,
 }
 
 
-def guard_state_name(phase: GuardPhase, roster_id: RosterId) -> str:
-    """Return the name of a guard's state. A "moved" guard has left its roster and not yet joined another."""
+def guard_state(phase: GuardPhase, roster_id: RosterId) -> GuardState:
     if phase is GuardPhase.BOUND and roster_id.number > FIRST_ROSTER:
-        return "moved"
+        return GuardState.CHANGING_MEMBERSHIP
     return _STATES[phase]
 
 
@@ -30,7 +29,7 @@ def guard_status(guard: Guard, filters: VoteFilters) -> OwnGuardStatus:
     record = guard.record
     disabled = guard.disabled_state.disabled
     disabled_status = None if disabled is None else DisabledStatus(disabled.reason, rfc3339(disabled.since))
-    state = guard_state_name(guard.phase, NO_ROSTER if record is None else record.roster_id)
+    state = guard_state(guard.phase, NO_ROSTER if record is None else record.roster_id)
     if record is None:
         return OwnGuardStatus(state, str(guard.path), fuse=disabled_status)
     return OwnGuardStatus(

@@ -173,7 +173,7 @@ class Availability:
         if other is None or other.node_info is None:
             return None
         for failing_key in other.node_info.silent:
-            if failing_key.chain_id == self._guards.key_id:
+            if failing_key.key_id == self._guards.key_id:
                 return _verbatim(failing_key.why)
         return None
 

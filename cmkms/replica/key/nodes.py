@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from cmkms.cluster.other_replicas import OtherReplicas
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import NodeSeen, NodeState
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.node_directory import NodeDirectory
 from cmkms.replica.ports import NodeView
@@ -43,7 +43,7 @@ class KeyNodes:
 
     @property
     def _is_served_here(self) -> bool:
-        return any(node.state == "served" for node in self._local.seen(self._chain_id))
+        return any(node.state == NodeState.SERVED for node in self._local.seen(self._chain_id))
 
     def ids(self) -> Collection[str]:
         """Return the IDs of the nodes that have one."""
@@ -53,4 +53,4 @@ class KeyNodes:
         """Return the age of the oldest connection on which a replica serves this node, or None if there is none."""
         ids = self._directory.ids(self._chain_id)
         views = (view for seen in self.by_replica.values() for view in seen if ids.get(view.address) == node_id)
-        return max((view.seconds for view in views if view.state == "served"), default=None)
+        return max((view.seconds for view in views if view.state == NodeState.SERVED), default=None)

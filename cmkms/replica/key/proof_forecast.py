@@ -235,7 +235,7 @@ class ProofForecast:
         if other.proof_report is None:
             # The peer has only just connected, so assume that its guard is in the same state as ours.
             return self.reported
-        return next((guard for guard in other.proof_report.guards if guard.key_id == report.chain_id), None)
+        return next((guard for guard in other.proof_report.guards if guard.key_id == report.key_id), None)
 
     def _next_case(self, record: GuardRecord) -> Case:
         """Predict which vote a node will request next, and return the facts on which the filters would decide it."""

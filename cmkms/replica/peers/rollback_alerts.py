@@ -63,7 +63,7 @@ class RollbackAlerts:
 
     def check_statuses(self, other: OtherReplica, reports: Iterable[GuardStatus]) -> None:
         for report in reports:
-            key = self._keys.get(report.chain_id)
+            key = self._keys.get(report.key_id)
             if key is not None and report.phase in {GuardPhase.BOUND, GuardPhase.ARMED}:
                 self._check(other.member, key, report, SeenWatermark(report.roster_id, report.hrs))
 

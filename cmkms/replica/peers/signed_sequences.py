@@ -77,7 +77,7 @@ class SignedSequences:
 
         `identity` is the sender's identity, or empty if the sender is connected to another process with our identity.
         """
-        key = self._keys.get(message.chain_id)
+        key = self._keys.get(message.key_id)
         signed = SignedStatement(message.body, message.key, message.signature)
         if key is None:
             return
@@ -85,10 +85,10 @@ class SignedSequences:
             if (progress := progress_in(signed)) is not None:
                 self._store_peer_statement(member, progress, message)
         elif signed.identity == self._identity:
-            self._disable_if_rolled_back(message.chain_id, key.guard, signed)
+            self._disable_if_rolled_back(message.key_id, key.guard, signed)
 
     def _store_peer_statement(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
-        by_file = self._peer_statements.setdefault((member, message.chain_id), {})
+        by_file = self._peer_statements.setdefault((member, message.key_id), {})
         file_id = progress.roster  # In this kind of statement, that field holds the guard's file ID.
         # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
         if file_id not in by_file or progress.sequence >= by_file[file_id].progress.sequence:

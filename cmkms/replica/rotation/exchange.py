@@ -287,7 +287,7 @@ class KeyExchange:
 
     def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
         """Store a key that this replica requested, or a member's new key."""
-        key_id = message.chain_id
+        key_id = message.key_id
         if other not in keys.member_peers:
             return
         if key_id in keys.served or not keys.has_room_for_key:
@@ -314,7 +314,7 @@ class KeyExchange:
 
     def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
         """Send a whole key to the member that requests it, if it proves that it has another key of the chain."""
-        key = keys.served.get(request.chain_id)
+        key = keys.served.get(request.key_id)
         if other not in keys.member_peers:
             return
         if key is None or not isinstance(key.consensus_key, WholeKey):
@@ -324,9 +324,9 @@ class KeyExchange:
         is_unused = keys.states[key.key_id] is not KeyState.SIGNING and not keys.last_vote_heights[key.key_id]
         is_current_key_whole = keys.in_use.sharing is None
         needs_proof = is_current_key_whole or not is_unused
-        if needs_proof and not _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
+        if needs_proof and not _is_proven(keys, _request_text(other.identity, request.key_id), request.proof):
             return
-        self._send(other.member, NewKey(request.chain_id, key=encode_key(key.consensus_key)))
+        self._send(other.member, NewKey(request.key_id, key=encode_key(key.consensus_key)))
 
 
 def _is_valid(report: KeyReport, chain: ChainId) -> bool:

@@ -186,7 +186,7 @@ class KeyRotation:
             self.synchronize(message.chain_id)
             return
         # A `NewKey` or `KeyRequest` carries a key ID in its `chain_id` field.
-        chain = message.chain_id if isinstance(message, NoiseKey) else chain_of(message.chain_id)
+        chain = message.chain_id if isinstance(message, NoiseKey) else chain_of(message.key_id)
         keys = self.keys(chain)
         if keys is None:
             return

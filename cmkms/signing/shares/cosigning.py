@@ -31,7 +31,7 @@ _DRAW_AFTER_SECONDS: Final = 0.002
 class SignedPrecommit(Struct, frozen=True):
     """A non-nil precommit and its signature, which allow its extension to be signed without the guard."""
 
-    chain_id: KeyId
+    key_id: KeyId
     sign_bytes: bytes
     signature: bytes
 
@@ -58,7 +58,7 @@ class Cosigned(Struct, frozen=True):
     """The response to a `Cosign`: one share per message (or none at all), new commitments and the guard's response."""
 
     attempt: int
-    chain_id: KeyId
+    key_id: KeyId
     shares: tuple[bytes, ...]
     commitments: tuple[Commitment, ...]
     answer: Answered | Peeked | None

@@ -40,10 +40,10 @@ from cmkms.problems.shares import (
     RecipientsLeftOut,
     RecipientsOffline,
     SharesAreNewer,
+    ShareSetLimitReached,
     SourceSharesMissing,
     SplitNotOrdered,
     TooFewDealers,
-    TooManyUnconfirmed,
     UnexpectedPlan,
     UnknownPublicKey,
 )
@@ -78,7 +78,6 @@ class SharingPorts(Struct, frozen=True):
     random: Callable[[int], bytes]
     """Returns the given number of cryptographically secure random bytes."""
     log: Log
-    """The logger."""
     save_peers: Callable[[tuple[str, ...]], None]
     """Stores these IDs as this host's peer list. Raises `CmkmsError` on failure."""
     on_key: Callable[[bool], None]
@@ -271,7 +270,7 @@ class DealingPolicy:
             if plan.number <= newest_epoch.number:
                 return SharesAreNewer()
             if self._is_at_epoch_limit(members):
-                return TooManyUnconfirmed()
+                return ShareSetLimitReached()
         return self._objection_to_deal(plan, members, dealers)
 
     def _reset_epoch_limit(self) -> None:

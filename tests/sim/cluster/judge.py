@@ -8,10 +8,11 @@ import math
 from collections import Counter
 from dataclasses import dataclass, field
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.votes import hrs as product
 from cmkms.nodes.reply import encode_answer
 from cmkms.privval.messages import encode_request
-from cmkms.signing.answers import Rejected, RejectedBecause
+from cmkms.signing.answers import Rejected
 from judge.guard_files import Watermark
 from judge.observation import Observation
 from judge.oracle import Oracle, Rule
@@ -354,7 +355,7 @@ class Judge:
             self.condemn(f"{node} is told {answer.because.name}: {answer.description}")
         # During a membership change, the new guards are not blocked yet, but they will be, up to the last signature.
         passed = self.highest is not None and said.hrs < self.highest
-        is_skipped = answer.because is RejectedBecause.SEALED and "is skipped" in answer.description
+        is_skipped = answer.because is RejectedBecause.BLOCKED and "is skipped" in answer.description
         # No chain skips a million heights at once, so only a broken node requests that.
         is_nowhere = self.highest is not None and said.hrs.height > self.highest.height + 1_000_000
         if not (passed or is_skipped or is_nowhere) and not self.liar and self._could_win(wanted, said, self._names):

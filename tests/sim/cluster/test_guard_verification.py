@@ -2,11 +2,11 @@
 
 import pytest
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.key.on_chain_signatures import CONFIRMING_SECONDS
-from cmkms.signing.answers import RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
@@ -65,7 +65,7 @@ class TestChainAdvanced:
         follower = cluster.process(cluster.others[0])
         follower.run(lambda: follower.open_key.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
         cluster.run(0.3)
-        assert [answer.because for answer in answers] == [RejectedBecause.SEALED]
+        assert [answer.because for answer in answers] == [RejectedBecause.BLOCKED]
 
 
 class TestChainHalted:

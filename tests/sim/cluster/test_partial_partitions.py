@@ -2,8 +2,9 @@
 
 import pytest
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.replica.key.queries import waiting_for
-from cmkms.signing.answers import Rejected, RejectedBecause
+from cmkms.signing.answers import Rejected
 from tests.sim.cluster.cluster import Cluster
 from tests.support.votes import NIL, prevote
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.guard.messages import Accept
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import rfc3339
-from cmkms.signing.answers import RejectedBecause
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.honest.shorthands import DEPLOYMENTS, signing
 from tests.support.votes import CHAIN, prevote

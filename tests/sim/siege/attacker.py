@@ -22,6 +22,7 @@ from cmkms.cluster.peers.messages import (
     encode,
 )
 from cmkms.cluster.replicated_state import View
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.decide import Accepted, Conflict, Regression, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked, digest_of
@@ -45,7 +46,7 @@ from cmkms.core.membership.signed_statements import (
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.state_file import SignState
 from cmkms.replica.membership import messages as roster_messages
-from cmkms.signing.answers import Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Rejected, Signed
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned
@@ -262,7 +263,7 @@ class Attacker:
         term = self._term()
         leader = self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)
-        return Status(term, leader, hears, self._random.randrange(3), (record.chain_id,), (claim,))
+        return Status(term, leader, hears, self._random.randrange(3), (record.key_id,), (claim,))
 
     def _status(self, record):
         phases = (GuardPhase.ARMED, GuardPhase.BOUND, GuardPhase.UNBOUND, GuardPhase.DISABLED)
@@ -277,10 +278,10 @@ class Attacker:
             roster_id = RosterId(roster_id.number + 1, self._random.randbytes(32))
         rpc = self._random.getrandbits(40)
         term = self._random.choice((self._term(), 2**63))
-        return Accept(rpc, term, record.chain_id, record.key_hash, roster_id, self._bytes(record))
+        return Accept(rpc, term, record.key_id, record.key_hash, roster_id, self._bytes(record))
 
     def _peek(self, record):
-        return Peek(self._random.getrandbits(40), self._random.choice((self._term(), 2**63 - 1)), record.chain_id)
+        return Peek(self._random.getrandbits(40), self._random.choice((self._term(), 2**63 - 1)), record.key_id)
 
     def _decision(self, record):
         """Forge a reply to a request that it never received, guessing the random request ID."""

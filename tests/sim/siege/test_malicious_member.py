@@ -4,10 +4,11 @@ import pytest
 from msgspec import msgpack
 
 from cmkms.cluster.peers.messages import RosterMessage
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.messages import Accept
 from cmkms.replica.membership import messages as roster_messages
-from cmkms.signing.answers import Rejected, RejectedBecause
+from cmkms.signing.answers import Rejected
 from cmkms.signing.messages import Forward, Forwarded
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster

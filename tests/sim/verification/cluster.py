@@ -193,7 +193,7 @@ def changed(world, voters, stay, *, joins=(), lowers=False, is_approved=True):
     members = {index: one for index in stay if (one := before.member(NAMES[index]))}
     for index in joins:
         members[index] = member(NAMES[index], world.files)
-        new = hosts.created(members[index], (before.chain_id, before.key_hash), world.hosts[0].ledger, world.now)
+        new = hosts.created(members[index], (before.key_id, before.key_hash), world.hosts[0].ledger, world.now)
         world = replace(world.with_host(index, new), files=world.files + 1)
     listed = tuple(members[index] for index in sorted(members))
     plan = Plan(listed, len(listed) // 2 + 1, lowers_to=NEVER if lowers else None)

@@ -102,7 +102,7 @@ class Outcome(NamedTuple):
 @memoized
 def run(host, action, *arguments, peers=()):
     """Call a method of `Process` on a host that has the reports in `peers`."""
-    process = _process(host.record.chain_id, host.record.key_hash, host.record.member_id)
+    process = _process(host.record.key_id, host.record.key_hash, host.record.member_id)
     process.load(host, peers)
     result = action(process, *arguments)
     return Outcome(process.save(), result, frozenset(process.happened))

@@ -126,7 +126,7 @@ class TestSubprocess:
         loaded = re.findall(r"'cmkms\.(?!cli)([\w.]+)", ran.stdout.splitlines()[-1])
         assert set(loaded) == {
             "common",
-            "common.retries",
+            "common.permanent_errors",
             "config",
             "config.redaction",
             "config.settings",

@@ -16,7 +16,7 @@ REPLICA = "cmkms.daemon.process"
 RELAY = "cmkms.nodes.relay.process"
 LOADED_ON_DEMAND = (
     # A key's store is imported when the key is loaded, and so is the way to ask the chain for a bare key's type.
-    *("cmkms.keys.stores.", "cmkms.nodes.rpc.standing"),
+    *("cmkms.keys.stores.", "cmkms.nodes.rpc.chain_snapshot"),
     # These are imported in a thread, as the last step of a replica's startup.
     *("cmkms.diagnosis.views.routes", "cmkms.monitoring.http.server"),
 )

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
-from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, SignEvent, Stage, Stall
+from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, RejectedBecause, SignEvent, Stage, Stall
 from cmkms.diagnosis.status.patterns import do_others_miss_too
 from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
@@ -14,7 +14,6 @@ from cmkms.monitoring.timeline import Period
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.agreement import combine_blocks
 from cmkms.problems.manual import remedy_for, search
-from cmkms.signing.answers import RejectedBecause
 
 CHAIN = "c-1"
 FIRST = 100

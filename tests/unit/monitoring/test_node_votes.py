@@ -2,11 +2,11 @@
 
 import pytest
 
-from cmkms.common.reports import ListedNode
+from cmkms.common.reports import ListedNode, RejectedBecause
 from cmkms.monitoring.node_votes import Absence, Weakness
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.nodes.reply import sign_event
-from cmkms.signing.answers import Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Rejected, Signed
 from cmkms.signing.vote_extensions import wants_extension
 from tests.support.votes import CHAIN, NIL, precommit, prevote
 

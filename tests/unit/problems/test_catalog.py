@@ -12,7 +12,7 @@ from cmkms.problems.guards import GuardIsNew, Offline
 from cmkms.problems.manual import entries, outline, problem_types, search
 from cmkms.problems.membership import ReadyToBegin
 from cmkms.problems.problem import ANY_REPLICA, EVERY_REPLICA
-from cmkms.problems.shares import SplitNotOrdered, TooManyUnconfirmed
+from cmkms.problems.shares import ShareSetLimitReached, SplitNotOrdered
 from cmkms.problems.signing import AtReplica, HeightSkipped, TooFew
 from tests.support.command_tree import complaint
 from tests.support.problems import sample
@@ -34,7 +34,7 @@ def test_each_command_exists_and_survives_the_shell():
 
 def test_terminal_adds_the_local_home_only_if_the_remedy_runs_locally(monkeypatch):
     monkeypatch.setattr(CommandPrefix, "after", " --home /here")
-    objections = {SplitNotOrdered, TooManyUnconfirmed}  # Raised on one replica and shown on another.
+    objections = {SplitNotOrdered, ShareSetLimitReached}  # Raised on one replica and shown on another.
     kinds = [kind for kind in problem_types() if kind.command.startswith("cmkms") and "{run}" in kind.template()]
     kinds = [kind for kind in kinds if "--home" not in kind.command and kind not in objections]
     completed = {kind for kind in kinds if sample(kind).run not in printable(sample(kind))}

@@ -2,9 +2,10 @@
 
 import pytest
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.keys.state_file import SignState
 from cmkms.privval.messages import encode_request
-from cmkms.signing.answers import Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Rejected, Signed
 from cmkms.signing.forwarder import MAX_SERVED
 from cmkms.signing.messages import NotLeader
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
@@ -15,7 +16,7 @@ from tests.unit.signing.routed_signer import FAR, RoutedSigner, answer_to, forwa
 FINAL = {
     RejectedBecause.CONFLICT,
     RejectedBecause.REGRESSION,
-    RejectedBecause.SEALED,
+    RejectedBecause.BLOCKED,
     RejectedBecause.SPLIT,
     RejectedBecause.TIMESTAMP_DIFFERS,
     RejectedBecause.CEILING,
@@ -49,7 +50,7 @@ class TestRefusals:
     def test_follower_explains_an_export_without_quoting_the_leader(self):
         far = RoutedSigner(FAR, custody_problem="the key was exported")
         asked = far.ask(prevote(10))
-        far.answer(Rejected(RejectedBecause.SEALED, '"text from the leader"'))
+        far.answer(Rejected(RejectedBecause.BLOCKED, '"text from the leader"'))
         assert asked.answer.description == "height 10 is skipped because the key was exported"
 
 

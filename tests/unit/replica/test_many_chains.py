@@ -225,7 +225,7 @@ def test_unchanged_activation_progress_is_repeated_once_a_second(tmp_path):
     for _ in range(10):
         lone.periodic.heartbeat()
         lone.clock.advance(HEARTBEAT_SECONDS)
-    assert [progress.chain_id for _, _, progress in lone.of_kind(ActivationProgress)] == ["c-0", "c-1", "c-2"] * 2
+    assert [progress.key_id for _, _, progress in lone.of_kind(ActivationProgress)] == ["c-0", "c-1", "c-2"] * 2
 
 
 def test_activation_progress_follows_a_new_peer_list_at_once(tmp_path):

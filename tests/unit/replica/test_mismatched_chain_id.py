@@ -16,7 +16,7 @@ def test_rollback_is_detected_despite_mismatched_chain_id(tmp_path):
     reported = Peeked(
         rpc=1,
         term=1,
-        chain_id="elsewhere-1",
+        key_id="elsewhere-1",
         roster_id=home.marker.roster_id,
         file_id=b"n" * 16,
         sequence=7,

@@ -63,7 +63,7 @@ def electorate_of(size, threshold=0):
 
 def record_of(member, size, at=BEFORE, sign_bytes=None):
     return GuardRecord(
-        chain_id=CHAIN,
+        key_id=CHAIN,
         member_id=member.id,
         key_hash=KEY_HASH,
         file_id=member.file_id,
@@ -215,7 +215,7 @@ class QuorumHarness:
         record = self.guards[name].record
         return Answered(
             question.rpc,
-            question.chain_id,
+            question.key_id,
             question.roster_id,
             request(question.sign_bytes).hrs,
             digest_of(question.sign_bytes),

@@ -3,8 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.votes.signbytes import parse_sign_bytes, vote_sign_bytes
-from cmkms.signing.answers import Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Rejected, Signed
 from cmkms.signing.route_types import LocalLeader, ViaPeer
 from cmkms.signing.signer import HANG_UP_AFTER_SECONDS, REFUSE_AFTER_SECONDS
 from tests.support.votes import BLOCK_B, CHAIN, KEY, NIL, at, is_signature, precommit, prevote, proposal
@@ -42,7 +43,7 @@ class TestForwarding:
         request = precommit(extension=b"prices")
         far.ask(request)
         ((member, forward),) = far.forwards
-        assert (member, forward.target, forward.hops, forward.chain_id) == ("node-1", "node-1", 1, CHAIN)
+        assert (member, forward.target, forward.hops, forward.key_id) == ("node-1", "node-1", 1, CHAIN)
         assert request_in(forward) == request
 
     def test_signature_is_relayed(self, far):

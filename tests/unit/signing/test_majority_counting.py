@@ -119,7 +119,7 @@ class TestNotCounted:
         self.assert_pending(asked)
 
     def test_reply_for_wrong_chain(self, asked):
-        asked.receive("node-2", replace(self.answer(asked), chain_id="other-1"))
+        asked.receive("node-2", replace(self.answer(asked), key_id="other-1"))
         self.assert_pending(asked)
 
     def test_reply_for_earlier_vote_at_same_hrs(self, board):

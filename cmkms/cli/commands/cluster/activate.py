@@ -43,10 +43,10 @@ from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import address_of
 from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
-from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems.host import NoBlockSource
 from cmkms.replica.control.replies import (
     KeyHistory,
@@ -266,7 +266,7 @@ def _chain_needs_validator(home: str | None, history: KeyHistory) -> bool:
     address = address_of(bytes.fromhex(history.pub_key))
     for url in chain.rpc or default_urls:
         with suppress(RpcError):
-            return Standing(url, _NODE_RPC_SECONDS).for_key(history.key_id).needs(address)
+            return ChainSnapshot(url, _NODE_RPC_SECONDS).for_key(history.key_id).needs(address)
     return False
 
 

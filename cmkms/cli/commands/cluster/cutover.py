@@ -29,7 +29,7 @@ from cmkms.cli.commands.cluster.starting_point import (
 )
 from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.cli.key_lock import key_lock
-from cmkms.cli.migration.blocks import latest_standing, require_current_state
+from cmkms.cli.migration.blocks import latest_snapshot, require_current_state
 from cmkms.cli.migration.dialing import start_dialing, stop_dialing
 from cmkms.cli.migration.local_node import LocalNode
 from cmkms.cli.migration.old_signer import name_processes
@@ -48,7 +48,7 @@ from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES
 from cmkms.keys.types import address_of, signed_by
-from cmkms.nodes.rpc.standing import Standing
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.replica.control.replies import KeyHistory
 from cmkms.replica.control.requests import Activate
 
@@ -128,11 +128,11 @@ class Cutover:
             self._confirm_end()
         final_state = watch.final_state
         # Find every reason to give up while the old signer could simply carry on.
-        standing = latest_standing(self._chain.rpc, self._chain.id)
+        snapshot = latest_snapshot(self._chain.rpc, self._chain.id)
         file, last = self._last_state()
-        watch.require_rest(has_later_block=standing.latest_block > last.height)
+        watch.require_rest(has_later_block=snapshot.latest_block > last.height)
         may_be_restored = file.stat().st_mtime < boot_time()  # This may be a snapshot of a cutover that has finished.
-        initial = self._initial_watermark(standing, file, last)
+        initial = self._initial_watermark(snapshot, file, last)
 
         # The queries and prompts have taken time.
         self._require_unchanged(final_state)
@@ -144,7 +144,7 @@ class Cutover:
             signer.set_key_aside(self._pub_key)
             self._require_unchanged(final_state)  # It may have started just before it lost its key.
             members = list(self._history().members)
-            watch.update(replace(watch.record, activated_at=standing.latest_block, last_vote=initial.hrs))
+            watch.update(replace(watch.record, activated_at=snapshot.latest_block, last_vote=initial.hrs))
         except BaseException:
             if had_key:
                 signer.put_key_back(self._pub_key)
@@ -240,11 +240,11 @@ class Cutover:
 
     # ----------------------------------------------------------------------------------------------- the starting point
 
-    def _initial_watermark(self, standing: Standing, file: Path, last: HRS) -> InitialWatermark:
+    def _initial_watermark(self, snapshot: ChainSnapshot, file: Path, last: HRS) -> InitialWatermark:
         """Return where signing starts: after the vote `last` in `file`, unless an option says otherwise."""
         options = self._options
         history = self._history()
-        is_needed = standing.needs(address_of(self._pub_key))
+        is_needed = snapshot.needs(address_of(self._pub_key))
         if is_needed and not history.is_requesting:
             # Give the node time to show which vote the chain is waiting for. An idle chain requests none.
             self._request_deadline = self._request_deadline or Deadline(ASKING_SECONDS)
@@ -257,11 +257,11 @@ class Cutover:
                 self._accepted_warnings.update(point.warnings)
         else:
             try:
-                require_current_state(standing, self._watch.signer, last, self._pub_key)
+                require_current_state(snapshot, self._watch.signer, last, self._pub_key)
             except OperatorError as error:
                 raise OperatorError(
                     f"{error}. If this machine was restored from a snapshot instead, run `cmkms cluster activate "
-                    f"--above {standing.latest_block}`"
+                    f"--above {snapshot.latest_block}`"
                 ) from None
             # The chain has moved on during the switch, which is all that the warnings could be about.
             point = find(history, [] if last == NEVER else [str(file)], None)

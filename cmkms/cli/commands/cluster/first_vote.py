@@ -4,7 +4,7 @@ from typing import Final
 
 from cmkms.cli.commands.cluster.pending_chains import ask_history
 from cmkms.cli.deadline import NotYetError, WaitAbortedError
-from cmkms.cli.migration.blocks import latest_standing, vote_in
+from cmkms.cli.migration.blocks import latest_snapshot, vote_in
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.config.cutover_record import CutoverRecord
 from cmkms.config.model import ChainConfig
@@ -12,7 +12,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import NEVER, Step
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc.block_reader import precommit_of
-from cmkms.nodes.rpc.standing import Standing
+from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.replica.control.requests import FindPrecommit
 
 _MAX_BLOCKS_BACK: Final = 100
@@ -42,8 +42,8 @@ class FirstVote:
         """
         chain_id = self._chain.chain_id
         pub_key = bytes.fromhex(ask_history(self._replica, chain_id).pub_key)
-        standing = latest_standing(self._chain.rpc, self._chain.id)
-        if address_of(pub_key) not in standing.powers and not standing.is_catching_up:
+        snapshot = latest_snapshot(self._chain.rpc, self._chain.id)
+        if address_of(pub_key) not in snapshot.powers and not snapshot.is_catching_up:
             raise WaitAbortedError(
                 "cmkms has taken over, but no block can show that, because the validator is not in the active set. "
                 "Run `cmkms cluster activate` again once it is"
@@ -52,23 +52,23 @@ class FirstVote:
         for chain in chains:
             if chain.verdict.is_danger:
                 raise OperatorError(chain.verdict.explanation)
-        if not self._search(standing, pub_key):
+        if not self._search(snapshot, pub_key):
             reasons = [chain.verdict.explanation for chain in chains if not chain.can_sign]
             raise NotYetError(": ".join(["Waiting for a block with the validator's vote", *reasons]))
         summary = f"done: block {self._height} of {chain_id} has the validator's vote, signed by cmkms"
         if self._can_count_misses:
-            summary += f". Missed blocks: {self._count_misses(standing, pub_key)}"
+            summary += f". Missed blocks: {self._count_misses(snapshot, pub_key)}"
         return summary
 
-    def _search(self, standing: Standing, pub_key: bytes) -> bool:
+    def _search(self, snapshot: ChainSnapshot, pub_key: bytes) -> bool:
         """Advance to the first block with a vote that the replica has issued. Return False if there is none yet."""
-        if self._height < standing.latest_block - _MAX_BLOCKS_BACK:
-            self._height = standing.latest_block - _MAX_BLOCKS_BACK
+        if self._height < snapshot.latest_block - _MAX_BLOCKS_BACK:
+            self._height = snapshot.latest_block - _MAX_BLOCKS_BACK
             self._can_count_misses = False
         # The next block may still add a precommit or drop one, unless the chain cannot do without it.
-        final = standing.latest_block if standing.needs(address_of(pub_key)) else standing.latest_block - 1
+        final = snapshot.latest_block if snapshot.needs(address_of(pub_key)) else snapshot.latest_block - 1
         while self._height <= final:
-            commit = standing.node.commit(self._height).signed_header.commit
+            commit = snapshot.node.commit(self._height).signed_header.commit
             if (vote := vote_in(commit, pub_key)) is not None:
                 precommit = precommit_of(self._chain.chain_id, commit, vote)
                 if precommit and self._replica.call(FindPrecommit(sign_bytes=precommit.sign_bytes)).is_issued:
@@ -85,10 +85,10 @@ class FirstVote:
             )
         self._can_count_misses = False  # The replica may have restarted since, and so forgotten a vote of its own.
 
-    def _count_misses(self, standing: Standing, pub_key: bytes) -> int:
+    def _count_misses(self, snapshot: ChainSnapshot, pub_key: bytes) -> int:
         """Count the blocks from the old signer's last height on, which lacks its precommit if that was never sent."""
         if self._last.height == self._height:
             return 0
-        last_commit = standing.node.commit(self._last.height).signed_header.commit
+        last_commit = snapshot.node.commit(self._last.height).signed_header.commit
         is_last_included = vote_in(last_commit, pub_key) is not None
         return self._height - self._last.height - is_last_included

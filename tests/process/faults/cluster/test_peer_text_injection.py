@@ -46,7 +46,7 @@ async def test_peer_text_is_quoted_and_never_shown_as_advice(cluster):
     await liar.start()
     await eventually(lambda: liar.hellos, cluster.logs)
     disabled = replace(liar.hellos[0][2].guards[0], phase=GuardPhase.DISABLED, reason=ORDER)
-    status = Status(0, "", (), 0, (), (disabled, replace(disabled, chain_id=ORDER, phase=GuardPhase.ARMED)))
+    status = Status(0, "", (), 0, (), (disabled, replace(disabled, key_id=ORDER, phase=GuardPhase.ARMED)))
     nodes = NodeInfo((FailingKey(CHAIN, ORDER),), (NodeSeen(CHAIN, ORDER, "waits", 60),), page=ORDER)
     event = SignEvent(CHAIN, "precommit", 9, 0, 3, b"", ORDER, "gone", ORDER, ORDER)
 

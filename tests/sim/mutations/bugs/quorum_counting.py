@@ -22,10 +22,10 @@ def skip_a_guard(product):
     """The local guard is counted as ACCEPTED without being asked."""
 
     def take_its_word(guards, message):
-        answer = guards._local_guard.peek(Peek(message.rpc, message.term, message.chain_id))
+        answer = guards._local_guard.peek(Peek(message.rpc, message.term, message.key_id))
         if isinstance(message, Accept):
             hrs = AcceptRequest(message.key_hash, message.roster_id, message.sign_bytes).hrs
-            answer = Answered(message.rpc, message.chain_id, message.roster_id, hrs, digest_of(message.sign_bytes),
+            answer = Answered(message.rpc, message.key_id, message.roster_id, hrs, digest_of(message.sign_bytes),
                               answer.file_id, answer.sequence, Accepted(advances=False))  # fmt: skip
         guards.answered(guards._me, guards._identity, answer)
 

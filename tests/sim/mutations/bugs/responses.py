@@ -2,10 +2,11 @@
 
 from functools import partial
 
+from cmkms.common.reports import RejectedBecause
 from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing import answers, last_signature, pending_votes, signer
-from cmkms.signing.answers import Rejected, RejectedBecause
+from cmkms.signing.answers import Rejected
 from cmkms.signing.signer import Signer
 from cmkms.signing.signing_key import UnsharedKey
 from tests.sim.mutations.bug import seeds

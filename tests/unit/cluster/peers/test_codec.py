@@ -60,9 +60,13 @@ from cmkms.common.reports import (
     ListedNode,
     Maintenance,
     NodeSeen,
+    NodeState,
     ProofReason,
     Reach,
+    RejectedBecause,
     SignEvent,
+    SignKind,
+    SignResult,
     SpanReport,
     Stage,
     Timings,
@@ -78,7 +82,7 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.state_file import SignState
 from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignRawBytesRequest
-from cmkms.signing.answers import Rejected, RejectedBecause, Signed
+from cmkms.signing.answers import Rejected, Signed
 from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
@@ -145,10 +149,13 @@ MESSAGES = (
     *(RaftMessage(raft.encode(message)) for message in (*RAFT_MESSAGES, raft.ShareView(VIEW))),
     *(Answered(11, CHAIN, ROSTER, PLACE, DIGEST, FILE_ID, 5, decision) for decision in DECISIONS),
     *(Forwarded(13, CHAIN, answer) for answer in ANSWERS),
-    Report(0.0005, (SignEvent(CHAIN, "prevote", 9, 1, 2, DIGEST, "node", "refused", "conflict", "why not", 0.25),)),
+    Report(
+        0.0005,
+        (SignEvent(CHAIN, SignKind.PREVOTE, 9, 1, 2, DIGEST, "node", SignResult.REFUSED, "conflict", "why not", 0.25),),
+    ),
     NodeInfo(
         (FailingKey(CHAIN, "the HSM is gone"),),
-        (NodeSeen(CHAIN, "tcp://n:1", "waits", 60),),
+        (NodeSeen(CHAIN, "tcp://n:1", NodeState.WAITING, 60),),
         "n:80",
         declines_to_lead=True,
         maintenance=Maintenance(1, 2),
@@ -239,7 +246,7 @@ LONGEST_CHAIN_ID = "c" * 50
 LONGEST_ID = "m" * 32
 LONGEST_FLOOR = InitialWatermark(WatermarkKind.STATE, NEVER, bytes(232), 0)
 LONGEST_CLAIM = replace(
-    UNBOUND, chain_id=LONGEST_CHAIN_ID, initial=LONGEST_FLOOR, state_file_signature=UNKNOWN, reason="r" * 500
+    UNBOUND, key_id=LONGEST_CHAIN_ID, initial=LONGEST_FLOOR, state_file_signature=UNKNOWN, reason="r" * 500
 )
 LONGEST_MEMBERS = (HelloMember(LONGEST_ID, "ab" * 32),) * 16
 LONGEST_HELLO = Hello(1, 1, "r" * 32, LONGEST_ID, FILE_ID, 400, LONGEST_MEMBERS, (LONGEST_CLAIM,) * MAX_GUARDS)

@@ -87,7 +87,7 @@ class TestRefusals:
     """These checks precede the watermark comparison, so even the stored bytes are refused."""
 
     REFUSING = (
-        (RefusedBecause.CHAIN, replace(STORED, chain_id="other-1")),
+        (RefusedBecause.CHAIN, replace(STORED, key_id="other-1")),
         (RefusedBecause.KEY, replace(STORED, key_hash=bytes(32))),
         (RefusedBecause.ROSTER, replace(STORED, roster_id=RosterId(2, ROSTER.hash))),
         (RefusedBecause.ROSTER, replace(STORED, roster_id=RosterId(1, bytes(32)))),
@@ -193,7 +193,7 @@ class TestAgainstOracle:
 
 
 def test_rotated_key_signs_only_for_its_own_chain():
-    later = replace(STORED, chain_id=f"{CHAIN}#2")
+    later = replace(STORED, key_id=f"{CHAIN}#2")
     assert decide(later, request(prevote(6))) == Accepted(advances=True)
     for other in (f"{CHAIN}#2", f"{CHAIN}#3", "other-1"):
         assert decide(later, request(prevote(6, chain=other))) == Refused(RefusedBecause.CHAIN)

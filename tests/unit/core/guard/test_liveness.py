@@ -14,6 +14,10 @@ RECORD = record(hrs(5, 0, 2), prevote(5), sequence=7)
 MARK = Mark(state_digest(RECORD), 100.0)
 
 
+def test_digest_matches_the_one_that_the_previous_release_left():
+    assert state_digest(RECORD).hex() == "89db939579439dfd4893145abda5ef2b3381e58f18adbaea96ac5da728a13d57"
+
+
 def found(folder):
     with closing(LivenessMarker(FILE_ID, folder)) as marker:
         return marker.found

@@ -57,7 +57,7 @@ class TestActivationMarker:
             (replace(RECORD, file_id=bytes(16)), "not the one that was activated"),
             (replace(RECORD, roster_id=RosterId(2, ACTIVATED.hash)), "to membership version 2"),
             (replace(RECORD, roster_id=RosterId(1, bytes(32))), "to membership version 1:00000000"),
-            (replace(RECORD, chain_id="other-1"), "its hash"),
+            (replace(RECORD, key_id="other-1"), "its hash"),
             (replace(RECORD, key_hash=bytes(32)), "its hash"),
         ],
         ids=["file_id", "number", "hash", "chain", "key"],

@@ -31,10 +31,10 @@ ENCODED = encode_record(PLAIN)
     "one",
     [
         PLAIN,
-        replace(PLAIN, chain_id="x" * MAX_CHAIN_ID_BYTES),
-        replace(PLAIN, chain_id="ü" * (MAX_CHAIN_ID_BYTES // 2)),
-        replace(PLAIN, chain_id=""),
-        replace(PLAIN, chain_id="zero\0"),
+        replace(PLAIN, key_id="x" * MAX_CHAIN_ID_BYTES),
+        replace(PLAIN, key_id="ü" * (MAX_CHAIN_ID_BYTES // 2)),
+        replace(PLAIN, key_id=""),
+        replace(PLAIN, key_id="zero\0"),
         replace(PLAIN, member_id="m" * MAX_MEMBER_ID_BYTES),
         replace(PLAIN, member_id=""),
         replace(PLAIN, key_hash=b"\xff" * 32),
@@ -68,8 +68,8 @@ def test_every_field_round_trips_at_its_limits(one):
 @pytest.mark.parametrize(
     "one",
     [
-        replace(PLAIN, chain_id="x" * (MAX_CHAIN_ID_BYTES + 1)),
-        replace(PLAIN, chain_id="ü" * MAX_CHAIN_ID_BYTES),
+        replace(PLAIN, key_id="x" * (MAX_CHAIN_ID_BYTES + 1)),
+        replace(PLAIN, key_id="ü" * MAX_CHAIN_ID_BYTES),
         replace(PLAIN, member_id="m" * (MAX_MEMBER_ID_BYTES + 1)),
         replace(PLAIN, sign_bytes=bytes(MAX_SIGN_BYTES + 1)),
     ],

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from cmkms.common.reports import TrustState
 from cmkms.core.guard.custody import Custody
 from cmkms.core.guard.liveness_marker import Mark, state_digest
 from cmkms.core.guard.messages import digest_of
@@ -10,7 +11,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, enco
 from cmkms.core.guard.trust_transitions import Vouched
 from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
-from cmkms.replica.filters.ruling import Action, TrustState
+from cmkms.replica.filters.ruling import Action
 from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.home.offline_host import OfflineHost
 from cmkms.replica.key.opening import filters_for

@@ -195,7 +195,7 @@ class TestRoster:
         second = following(ABD, at(6, b"x"))
         assert second.follows(ABC)
         assert not second.follows(first("abd", 2))
-        for wrong in ({"number": 3}, {"begins": None}, {"members": members("bad")}, {"chain_id": "other"}):
+        for wrong in ({"number": 3}, {"begins": None}, {"members": members("bad")}, {"key_id": "other"}):
             assert not replace(second, **wrong).follows(ABC)
 
     def test_members_must_be_unique_and_quorum_must_be_a_majority(self):

@@ -14,7 +14,7 @@ from cmkms.nodes.rpc.node_rpc import TIMEOUT_SECONDS, NodeRpc
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, lag_of, require_chain
 
 
-class Standing:
+class ChainSnapshot:
     """One node's view of its chain at one moment. Creating it and reading `powers` raise `RpcError` on failure."""
 
     def __init__(self, url: str, seconds: float = TIMEOUT_SECONDS) -> None:
@@ -29,7 +29,7 @@ class Standing:
         self.is_catching_up: Final = self._sync.catching_up
 
     def for_key(self, key_id: KeyId) -> Self:
-        """Return this standing, or raise `RpcError` if the node is not on the key's chain."""
+        """Return this snapshot, or raise `RpcError` if the node is not on the key's chain."""
         require_chain(self.node, self.network, key_id)
         return self
 
