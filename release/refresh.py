@@ -43,7 +43,7 @@ class Campaign(NamedTuple):
 CAMPAIGNS: Final = (
     Campaign("docs/design/proof/soak.json", "-m pytest -m proof tests/chain/test_soak.py --soak-minutes 60"),
     Campaign("docs/design/proof/simulation.json", "-m tests.sim.campaign --seeds 1-400 --seconds 27 --jobs 1 --out {}"),
-    Campaign("docs/design/proof/mutations.json", "-m tests.sim.mutations --table --hunts 1 --jobs 1"),
+    Campaign("docs/design/proof/mutations.json", "-m tests.sim.mutations --table --jobs 1"),
     Campaign("docs/design/proof/verification.json", "-m tests.sim.verification --out {}"),
     Campaign("docs/design/proof/relay.json", "-m pytest -m 'slow and proof' tests/sim/relay"),
     Campaign("docs/design/proof/siege.json", "-m tests.sim.siege --seeds 20001 --minutes 19 --out {}"),

@@ -1,4 +1,4 @@
-"""`tests/sim/mutants/targets.toml` must keep up with the code, although the mutation run is not part of the gate."""
+"""`tests/sim/mutations/targets.toml` must keep up with the code, although the mutation run is not part of the gate."""
 
 import ast
 import re
@@ -13,7 +13,7 @@ from cmkms.core.membership.voting import VotingGuard
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "cmkms"
-TARGETS = tomllib.loads((ROOT / "tests/sim/mutants/targets.toml").read_text())["target"]
+TARGETS = tomllib.loads((ROOT / "tests/sim/mutations/targets.toml").read_text())["target"]
 DEFINITION = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
 VERIFIER_QUERIES = {"report"}

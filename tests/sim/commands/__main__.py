@@ -11,6 +11,7 @@ from tests.sim.commands.cutover import bugs as cutover_bugs
 from tests.sim.commands.cutover import plans as cutover_plans
 from tests.sim.commands.plans import Plan
 from tests.sim.commands.search import run, shrink
+from tests.sim.mutations.patching import patched
 
 BUGS = bugs.BUGS | cutover_bugs.BUGS
 DEPLOYMENTS = {*plans.DEPLOYMENTS, *cutover_plans.DEPLOYMENTS}
@@ -31,7 +32,7 @@ def main():
     parser.add_argument("--bug", choices=BUGS, help="put this fault back, and stop at the first failure")
     parser.add_argument("--replay", metavar="STEPS", help="run these steps, separated by semicolons, and print the log")
     options = parser.parse_args()
-    with BUGS[options.bug].installed() if options.bug else nullcontext():
+    with patched(BUGS[options.bug].patch) if options.bug else nullcontext():
         return _search(options) if options.replay is None else _replay(options)
 
 

@@ -1,13 +1,7 @@
 """Faults that cmkms once had. Each can be put back in this process, and the search must then find it."""
 
-import inspect
-import textwrap
-from collections.abc import Callable
-from contextlib import contextmanager
 from functools import partial
-from typing import NamedTuple
 
-import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.commands import guard as guard_commands
@@ -28,30 +22,14 @@ from cmkms.replica.key import custody as key_custody
 from cmkms.replica.key import export_status
 from cmkms.replica.key.chain_outlook import RpcChainOutlook
 from tests.sim.commands.plans import Plan
+from tests.sim.mutations.bug import QUICK, SeededBug
+from tests.sim.mutations.patching import rewrite
+from tests.sim.mutations.simulations import commands
 
 
-class SeededBug(NamedTuple):
-    """A fault, the kind of failure that it causes, and a trace that shows it."""
-
-    inject: Callable[[pytest.MonkeyPatch], None]
-    kind: str
-    plan: Plan
-
-    @contextmanager
-    def installed(self):
-        with pytest.MonkeyPatch.context() as product:
-            self.inject(product)
-            yield
-
-
-def rewrite(product, function, old, new):
-    """Replace a piece of a function's source code."""
-    function = inspect.unwrap(function)
-    source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(old) == 1, f"{function.__qualname__} no longer contains {old!r}"
-    module = compile(source.replace(old, new), function.__qualname__, "exec")
-    (code,) = (each for each in module.co_consts if inspect.iscode(each) and each.co_name == function.__name__)
-    product.setattr(function, "__code__", code)
+def fault(patch, kind, plan):
+    """Return the bug for a fault, given the kind of failure that it causes and a trace that shows it."""
+    return SeededBug(patch, commands(kind, plan), QUICK)
 
 
 def _waive_proof_without_sentry(product):
@@ -156,27 +134,27 @@ _BY_SUCCESSOR = "double-sign by cmkms and a successor"
 _BY_SUCCESSORS = "double-sign by a successor and a successor"
 
 BUGS = {
-    "restore-without-rpc": SeededBug(
+    "restore-without-rpc": fault(
         _waive_proof_without_sentry,
         _TWICE,
         Plan.parse("3-none", "vote prevote nil hidden; restore 012 1; start 012; challenge"),
     ),
-    "restore-with-own-node": SeededBug(
+    "restore-with-own-node": fault(
         _waive_proof_without_sentry,
         _TWICE,
         Plan.parse("3-own", "vote prevote nil hidden; restore 012 1; start 012; challenge"),
     ),
-    "needed-key-restored-behind-tip": SeededBug(
+    "needed-key-restored-behind-tip": fault(
         _waive_proof_behind_tip,
         _TWICE,
         Plan.parse("3-sentry-needed", "blocks 2; vote prevote nil hidden; restore 012 2; start 012; challenge"),
     ),
-    "needed-key-restored-with-own-node": SeededBug(
+    "needed-key-restored-with-own-node": fault(
         _waive_proof_on_own_node,
         _TWICE,
         Plan.parse("1-own-needed", "vote prevote A hidden; restore 0 1; start 0; challenge"),
     ),
-    "confirmation-overrides-shown-vote": SeededBug(
+    "confirmation-overrides-shown-vote": fault(
         _confirm_despite_shown_vote,
         _TWICE,
         Plan.parse(
@@ -185,29 +163,29 @@ BUGS = {
             "mistaken_confirmation 0; challenge",
         ),
     ),
-    "repeated-export": SeededBug(
+    "repeated-export": fault(
         _export_again,
         _BY_SUCCESSORS,
         Plan.parse("3-sentry", "export 0 tmkms; successor 0; vote prevote A hidden; export 1 horcrux"),
     ),
-    "export-by-one-guard": SeededBug(
+    "export-by-one-guard": fault(
         _export_one_guard, _BY_SUCCESSOR, Plan.parse("3-sentry", "stop 0; export 0 cometbft; blocks 1")
     ),
-    "doubt-exported-while-sentry-is-down": SeededBug(
+    "doubt-exported-while-sentry-is-down": fault(
         _guess_height,
         _BY_SUCCESSOR,
         Plan.parse("3-sentry", "blocks 2; endpoint down; restore 012 2; start 012; export 0 cometbft"),
     ),
-    "doubt-exported-without-rpc": SeededBug(
+    "doubt-exported-without-rpc": fault(
         _guess_height, _BY_SUCCESSOR, Plan.parse("1-none", "blocks 2; restore 0 1; export 0 cometbft")
     ),
-    "tmkms-file-blocks-needed-vote": SeededBug(
+    "tmkms-file-blocks-needed-vote": fault(
         _block_whole_round, "unusable export", Plan.parse("1-sentry-needed", "vote prevote A shown; export 0 tmkms")
     ),
-    "single-horcrux-signs-nothing": SeededBug(
+    "single-horcrux-signs-nothing": fault(
         _advise_cosigners_only, "unusable export", Plan.parse("1-sentry", "export 0 horcrux")
     ),
-    "change-stores-unsigned-vote": SeededBug(
+    "change-stores-unsigned-vote": fault(
         _store_unsigned_vote,
         _TWICE,
         Plan.parse(
@@ -216,12 +194,12 @@ BUGS = {
             "challenge",
         ),
     ),
-    "revived-marker": SeededBug(
+    "revived-marker": fault(
         _count_writes_in_marker,
         _TWICE,
         Plan.parse("1-sentry", "vote prevote A hidden; revert 0 1; import_state 0; start 0; challenge"),
     ),
-    "old-reclaim-undoes-export": SeededBug(
+    "old-reclaim-undoes-export": fault(
         _follow_any_reclaim,
         _BY_SUCCESSOR,
         Plan.parse(
@@ -229,11 +207,11 @@ BUGS = {
             "during_next_command 0 cut 2; export 2 cometbft; reclaim 2 without; export 0 cometbft; heal; blocks 2",
         ),
     ),
-    "repeated-reset": SeededBug(
+    "repeated-reset": fault(
         _reset_unnamed, _TWICE, Plan.parse("3-sentry", "restart_chain; reset; blocks 2; repeat_reset; challenge")
     ),
-    "repeated-standalone-reset": SeededBug(
+    "repeated-standalone-reset": fault(
         _reset_unnamed, _TWICE, Plan.parse("1-none", "restart_chain; reset; blocks 2; repeat_reset; challenge")
     ),
-    "one-request-burns-heights": SeededBug(_remove_ceiling, "burned heights", Plan.parse("3-sentry", "absurd_height")),
+    "one-request-burns-heights": fault(_remove_ceiling, "burned heights", Plan.parse("3-sentry", "absurd_height")),
 }

@@ -1,10 +1,11 @@
-"""No sequence of commands and faults double-signs, and the search notices when a known fault is put back."""
+"""No sequence of commands and faults double-signs."""
 
 import pytest
 
-from tests.sim.commands.__main__ import BUGS
+from tests.sim.commands.bugs import BUGS
 from tests.sim.commands.plans import Plan, plan_for
 from tests.sim.commands.search import run, shrink
+from tests.sim.mutations.patching import patched
 
 SEEDS = range(16)
 
@@ -13,16 +14,6 @@ SEEDS = range(16)
 def test_random_sequence_does_not_double_sign(seed):
     outcome = run(plan_for(seed))
     assert not outcome.kind, str(shrink(outcome))
-
-
-@pytest.mark.parametrize("name", BUGS)
-def test_trace_fails_only_with_its_seeded_bug(name):
-    bug = BUGS[name]
-    with bug.installed():
-        outcome = run(bug.plan)
-    assert outcome.kind == bug.kind, str(outcome)
-    outcome = run(bug.plan)
-    assert not outcome.kind, str(outcome)
 
 
 @pytest.mark.parametrize(
@@ -89,6 +80,6 @@ def test_same_plan_gives_the_same_log():
 
 def test_failure_is_shrunk_and_printed_with_its_seed():
     plan = Plan.parse("1-own", "next_round; blocks 2; wait 1; restore 0 1; export 0 horcrux; blocks 1", seed=7)
-    with BUGS["doubt-exported-without-rpc"].installed():
+    with patched(BUGS["doubt-exported-without-rpc"].patch):
         failure = shrink(run(plan))
     assert str(failure).endswith("--seed 7 --replay 'blocks 2; restore 0 1; export 0 horcrux'")

@@ -4,16 +4,11 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import contextmanager
 from itertools import count, islice
 from pathlib import Path
 
-import pytest
-
-from cmkms.core import key
 from tests.sim.core.adversary import Adversary
 from tests.sim.core.machines import DoubleSignError
-from tests.sim.core.seeded_bugs import MISTAKES
 
 SIZES = (3, 5, 3, 1)
 STEPS = 1500
@@ -55,27 +50,3 @@ def search(seconds, jobs, first=0):
             yield _AT_ONCE, seen, wrong
             if time.monotonic() < end:
                 running.append(pool.submit(_live_some, next(starts)))
-
-
-@contextmanager
-def made(name):
-    """Inject one seeded bug into the core for the duration of the context."""
-    with pytest.MonkeyPatch.context() as product:
-        key._guard_file_ids.cache_clear()
-        MISTAKES[name](product)
-        try:
-            yield
-        finally:
-            key._guard_file_ids.cache_clear()
-
-
-def hunt(name, seconds):
-    """Return the first seed for which this bug causes a double-sign, or None after `seconds` of CPU time."""
-    end = time.process_time() + seconds
-    with made(name):
-        for seed in count():
-            if time.process_time() > end:
-                return None
-            if live(seed)[1]:
-                return seed
-    return None

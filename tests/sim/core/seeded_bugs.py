@@ -16,15 +16,37 @@ from cmkms.core.membership import rules, signed_statements, voting
 from cmkms.core.membership.signed_statements import MembershipProof, PromiseRecord
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.share import GuardedShare
+from tests.sim.campaign import Outcome
+from tests.sim.core.search import live
+from tests.sim.mutations.bug import QUICK, RARE, SeededBug
+from tests.sim.mutations.simulations import Simulation
 
-MISTAKES = {}
+BUGS = {}
+_PLAIN = {
+    "accept another vote at one place",
+    "accept below the watermark",
+    "sign for whoever asks",
+    "count one guard twice",
+    "give a share without asking the guard",
+}
+"""The bugs that the first few seeds expose. The others may take ten minutes."""
 _NOWHERE = Path("/nowhere")
 
 
-def mistake(put_in):
+def _attack(seed):
+    key._guard_file_ids.cache_clear()  # Its results depend on the injected bug.
+    try:
+        _, double_sign = live(seed)
+    finally:
+        key._guard_file_ids.cache_clear()
+    return Outcome(seed, [double_sign] if double_sign else [])
+
+
+def mistake(patch):
     """Register a seeded bug under its function's name."""
-    MISTAKES[put_in.__name__.replace("_", " ")] = put_in
-    return put_in
+    name = patch.__name__.replace("_", " ")
+    seeds, markers = (20, QUICK) if name in _PLAIN else (5000, RARE)
+    BUGS[name] = SeededBug(patch, Simulation("the adversary", _attack, range(seeds)), markers)
 
 
 def _lax_file(product):
@@ -119,7 +141,6 @@ def count_one_guard_twice(product):
 @mistake
 def believe_how_many_are_needed(product):
     product.setattr(Roster, "is_sound", True)
-    key._guard_file_ids.cache_clear()
 
 
 @mistake

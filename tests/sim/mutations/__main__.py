@@ -1,55 +1,75 @@
-"""`python -m tests.sim.mutations`: search for seeded bugs, trace one, or write docs/design/proof/mutations.json."""
+"""Change cmkms in one place at a time, and check that a simulation or a test notices. See README.md."""
 
-import os
 import sys
 from argparse import ArgumentParser
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
 
-from tests.sim.mutations.bug import BUGS
-from tests.sim.mutations.hunt import hunt_by_name
-from tests.sim.mutations.table import figures, summary
-from tests.support.provenance import record_result
+from tests.sim.mutations import targets
+
+# Some operator mutants take effect only while their module is first imported, so nothing may import cmkms before.
+lazy from tests.sim.mutations.hunt import BUGS, hunt
+lazy from tests.support.provenance import record_result
 
 RESULT = "mutations.json"
+_OFFSET = 1000
+"""Keeps these searches off the seeds that the tests try."""
+
+_say = partial(print, flush=True)
 
 
 def main(arguments=None):
-    """Return 1 if any bug went undetected, otherwise 0."""
+    """Return 1 if any change went undetected, otherwise 0."""
     parser = ArgumentParser(prog="python -m tests.sim.mutations", description=__doc__)
-    parser.add_argument("name", nargs="*", help="part of the name of each bug to search for (default: all)")
-    parser.add_argument("--table", action="store_true", help=f"write {RESULT}")
-    parser.add_argument("--hunts", type=int, default=5, help="independent searches per bug")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of parallel jobs")
-    parser.add_argument("--seed", type=int, help="run only this seed and print its trace")
+    parser.add_argument("name", nargs="*", help="part of the name of each bug or module to check (default: all)")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--operators", action="store_true", help="mutate the targets, named as MODULE[:SCOPE,...]")
+    mode.add_argument("--table", action="store_true", help=f"search for the bugs that state a rule, and write {RESULT}")
+    mode.add_argument("--seed", type=int, help="run only this seed and print its trace")
+    parser.add_argument("--jobs", type=int, help="the number of bugs to search for at once (default: one per core)")
     given = parser.parse_args(arguments)
-    bugs = [bug for bug in BUGS if not given.name or any(part in bug.name for part in given.name)]
+    parts = given.name or [""]
+    if given.operators:
+        return int(not targets.check(parts))
+    names = [name for name in BUGS if any(part in name for part in parts)]
+    if not names:
+        parser.error("no bug has such a name")
     if given.seed is not None:
-        return _tell(bugs, given.seed)
-    names = [bug.name for bug in bugs]
-    with ProcessPoolExecutor(given.jobs, mp_context=get_context("spawn")) as pool:
-        found = []
-        for bug, catches in zip(bugs, pool.map(partial(hunt_by_name, times=given.hunts), names), strict=True):
-            found.append((bug, catches))
-            _say(f"{bug.name}: {', after seeds: '.join(summary(catches))}")
+        _trace(names, given.seed)
+        return 0
+    catches = _search([name for name in names if BUGS[name].rule] if given.table else names, given.jobs)
     if given.table:
-        record_result(RESULT, figures(found))
-    return int(any(None in catches for _, catches in found))
+        rows = [_row(name, catch) for name, catch in catches.items()]
+        record_result(RESULT, {"detected": sum(catch is not None for catch in catches.values()), "bugs": rows})
+    return int(None in catches.values())
 
 
-def _tell(bugs, seed):
-    for bug in bugs:
-        outcome = bug.run(seed)
-        _say(f"== {bug.name}, seed {seed}")
-        for line in (*outcome.story, *(outcome.violations or ["no violation was detected"])):
-            _say(line)
-    return 0
+def _search(names, jobs):
+    catches = {}
+    with ProcessPoolExecutor(jobs, mp_context=get_context("spawn")) as pool:
+        for name, catch in zip(names, pool.map(partial(hunt, offset=_OFFSET), names), strict=True):
+            catches[name] = catch
+            _say(f"{name}: {catch.check}, with seed {catch.seed}" if catch else f"{name}: NOT DETECTED")
+    return catches
 
 
-def _say(line):
-    sys.stdout.write(f"{line}\n")
-    sys.stdout.flush()
+def _row(name, catch):
+    bug = BUGS[name]
+    return {
+        "name": name,
+        "effect": bug.effect,
+        "rule": bug.rule,
+        "simulation": bug.simulation.name,
+        "detected_by": catch and catch.check,
+        "seeds_needed": catch and catch.tried,
+    }
+
+
+def _trace(names, seed):
+    for name in names:
+        outcome = BUGS[name].run(seed)
+        _say(f"== {name}, seed {seed}", *outcome.story, *outcome.violations or ["no violation was detected"], sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,54 +1,42 @@
-"""The registry for mutation testing: each seeded bug, how to inject it and the simulation that must detect it.
+"""A seeded bug: a patch to cmkms, and the simulation that must detect it. A bug never patches the checkers."""
 
-A seeded bug patches cmkms temporarily and only in this process. It never patches the checkers.
-"""
-
-from collections.abc import Callable
-from contextlib import contextmanager
 from dataclasses import dataclass
 
-import pytest
-
+from tests.sim.campaign import Outcome
+from tests.sim.mutations.patching import Patch, patched
 from tests.sim.mutations.simulations import CAMPAIGN, Simulation
 
-BUGS = []
+QUICK = ()
+SLOW = ("slow",)
+RARE = ("slow", "proof")
+
+BUGS = {}
+"""The bugs that `seeds` has registered, by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class SeededBug:
-    """A deliberate bug.
+    """A deliberate bug."""
 
-    Attributes:
-        sentence: What the bug does.
-        put_in: Injects it through the `MonkeyPatch` that it receives.
-        rule: The rule that it violates.
-        life: The simulation that must detect it.
-    """
+    patch: Patch
+    simulation: Simulation
+    markers: tuple[str, ...] = SLOW
+    """The pytest markers of the search for it, which depend on how long that takes."""
+    rule: str = ""
+    """The rule that it violates. Only the bugs that state one are published."""
+    effect: str = ""
 
-    name: str
-    sentence: str
-    put_in: Callable
-    rule: str
-    life: Simulation = CAMPAIGN
-
-    @contextmanager
-    def switch(self):
-        """Inject the bug for the duration of the context."""
-        with pytest.MonkeyPatch.context() as product:
-            self.put_in(product)
-            yield
-
-    def run(self, seed):
+    def run(self, seed: int) -> Outcome:
         """Run one seed with the bug injected."""
-        with self.switch():
-            return self.life.run(seed)
+        with patched(self.patch):
+            return self.simulation.run(seed)
 
 
-def seeds(*rule_and_life):
-    """Register the decorated function as a bug's `put_in`. Its name and its docstring describe the bug."""
+def seeds(rule, simulation=CAMPAIGN):
+    """Register the decorated function as a bug's patch. Its name and its docstring describe the bug."""
 
-    def register(put_in):
-        name = put_in.__name__.replace("_", " ")
-        BUGS.append(SeededBug(name, put_in.__doc__.removesuffix("."), put_in, *rule_and_life))
+    def register(patch):
+        name = patch.__name__.replace("_", " ")
+        BUGS[name] = SeededBug(patch, simulation, rule=rule, effect=patch.__doc__.removesuffix("."))
 
     return register

@@ -2,8 +2,11 @@
 
 from dataclasses import dataclass
 
-from tests.sim.mutations.bug import BUGS
-from tests.sim.mutations.bugs import (  # noqa: F401 - each notes its bugs
+from tests.sim.commands import bugs as commands
+from tests.sim.commands.cutover import bugs as cutover
+from tests.sim.core import seeded_bugs as core
+from tests.sim.mutations import bug as registry
+from tests.sim.mutations.bugs import (  # noqa: F401 - each registers its bugs
     earlier_faults,
     files,
     guard_decisions,
@@ -14,9 +17,19 @@ from tests.sim.mutations.bugs import (  # noqa: F401 - each notes its bugs
     responses,
 )
 from tests.sim.mutations.verdicts import caught_by
+from tests.sim.roster import missing_rules as roster
+from tests.sim.verification import bugs as verification
 
-BUDGET = 60
-"""The maximum number of seeds per search."""
+_TABLES = {
+    "": registry.BUGS,
+    "commands: ": {name: bug for name, bug in commands.BUGS.items() if name not in earlier_faults.DOUBLE_SIGNS},
+    "cutover: ": cutover.BUGS,
+    "core: ": core.BUGS,
+    "roster: ": roster.BUGS,
+    "verification: ": verification.BUGS,
+}
+BUGS = {prefix + name: bug for prefix, table in _TABLES.items() for name, bug in table.items()}
+"""Every seeded bug, by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,18 +41,12 @@ class Catch:
     check: str
 
 
-def hunt(bug, number=0):
-    """Find a seed that fails with the bug and passes without it. Each `number` uses a different range of seeds."""
-    for tried in range(1, BUDGET + 1):
-        seed = 1000 * number + tried
+def hunt(name, offset=0):
+    """Find a seed that fails with the bug and passes without it. `offset` is added to the simulation's seeds."""
+    bug = BUGS[name]
+    for tried, seed in enumerate((offset + seed for seed in bug.simulation.seeds), 1):
         if violations := bug.run(seed).violations:
             check = caught_by(violations[0])
-            if not bug.life.run(seed).violations:
+            if bug.simulation.is_exhaustive or not bug.simulation.run(seed).violations:
                 return Catch(seed, tried, check)
     return None
-
-
-def hunt_by_name(name, times):
-    """Run `times` independent searches for a bug, which is passed by name so that a worker process can find it."""
-    bug = next(bug for bug in BUGS if bug.name == name)
-    return [hunt(bug, number) for number in range(1, times + 1)]

@@ -30,6 +30,14 @@ class Simulation:
 
     name: str
     run: Callable[[int], Outcome]
+    seeds: range = range(1, 61)
+    """The seeds within which it must detect a bug."""
+    is_exhaustive: bool = False
+
+
+def exhaustive(name, run):
+    """Return a search that ignores its seed."""
+    return Simulation(name, run, range(1), is_exhaustive=True)
 
 
 def faults(*kinds, **options):
@@ -38,15 +46,15 @@ def faults(*kinds, **options):
     return Simulation(", ".join([*kinds, *more]), partial(run_alone, seconds=SECONDS, only=kinds, **options))
 
 
-def commands(plan):
-    """Return one sequence of the real commands. The seed varies only its timing."""
+def commands(kind, plan):
+    """Return one sequence of the real commands, which may fail only as `kind`. The seed varies only its timing."""
 
     def run(seed):
         outcome = search.run(plan._replace(seed=seed))
-        # The kind comes first, so that `caught_by` recognizes a crash by its type.
+        assert outcome.kind in {"", kind}, str(outcome)
         return Outcome(seed, [f"{outcome.kind}\n{outcome.detail}"] if outcome.kind else [], story=outcome.log)
 
-    return Simulation(f"commands in {plan.deployment}: {'; '.join(plan.steps)}", run)
+    return Simulation(f"commands in {plan.deployment}: {'; '.join(plan.steps)}", run, range(1))
 
 
 def _judged(live):

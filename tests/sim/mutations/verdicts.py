@@ -58,4 +58,4 @@ def caught_by(violation):
     rules = [rule for rule in Rule if re.search(rf"\b{rule.name}\b", violation)]
     if rules:
         return f"oracle: {rules[0].value}"
-    return next((words for sign, words in _CHECKS if sign in violation), f"campaign: {violation.splitlines()[0]}")
+    return next((words for sign, words in _CHECKS if sign in violation), violation.splitlines()[0])

@@ -1,4 +1,4 @@
-"""`python -m tests.sim.roster`: model-check the membership change protocol, and test that each rule is needed."""
+"""`python -m tests.sim.roster`: model-check the membership change protocol."""
 
 import argparse
 import json
@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from tests.sim.roster import elections, missing_rules, random_runs, starting_watermark, states, termination
+from tests.sim.roster import elections, random_runs, starting_watermark, states, termination
 from tests.support.provenance import provenance
 
 MOST = 300_000
@@ -31,8 +31,6 @@ def searches():
         yield "states of elections", of_size(*size), lambda size=size: counted(elections.Election(*size))
     for name, case in states.CASES.items():
         yield "states of guards", name, lambda case=case: counted(states.Search(case))
-    for name in missing_rules.MISTAKES:
-        yield "rules left out", name, lambda name=name: noticed(name)
     for size in elections.SIZES[-1:]:
         yield "states of elections", of_size(*size), lambda size=size: counted(elections.Election(*size))
 
@@ -41,16 +39,6 @@ def counted(search):
     """Run a search and return the number of states visited, followed by "+" if it reached the limit."""
     number = search.run(MOST)
     return number if search.is_complete else f"{number}+"
-
-
-def noticed(name):
-    """Return 1 if the search detects that this rule is missing, or raise `AssertionError`."""
-    with missing_rules.made(name) as search:
-        try:
-            search()
-        except AssertionError:
-            return 1
-    raise AssertionError(f"nothing notices: {name}")
 
 
 def live(until, first, failed):

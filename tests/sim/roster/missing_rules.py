@@ -3,8 +3,6 @@
 The search must detect them all, to show that it would catch a real bug.
 """
 
-from contextlib import contextmanager
-
 from msgspec.structs import replace
 
 from cmkms.core.guard.roster import Roster, Watermark
@@ -18,6 +16,10 @@ from cmkms.core.membership.signed_statements import (
     for_choice,
 )
 from cmkms.replica.membership import ballot_leader
+from tests.sim.campaign import Outcome
+from tests.sim.mutations.bug import QUICK, SLOW, SeededBug
+from tests.sim.mutations.patching import replacing
+from tests.sim.mutations.simulations import exhaustive
 from tests.sim.roster import starting_watermark, termination
 from tests.sim.roster.elections import Election
 from tests.sim.roster.guards import Guard
@@ -230,15 +232,19 @@ MISTAKES = {
     "a guard refuses a far ballot": (PromiseRecord, "promise", refuses_far_ballots, lambda: termination.search(3, 2)),
 }
 """Each mutation by name: the object and attribute to patch, the replacement and the search that must detect it."""
+EASY = {"a guard accepts before it is on disk", "a proof says itself who was needed", "only the first member leads"}
 
 
-@contextmanager
-def made(name):
-    """Remove a rule for the duration of the context, and yield the search that must detect it."""
-    owner, what, mistake, search = MISTAKES[name]
-    whole = owner.__dict__[what]
-    setattr(owner, what, mistake)
-    try:
-        yield search
-    finally:
-        setattr(owner, what, whole)
+def _bug(name, owner, attribute, replacement, search):
+    def run(seed):
+        try:
+            search()
+        except AssertionError as error:
+            return Outcome(seed, [f"AssertionError: {error}"])
+        return Outcome(seed)
+
+    simulation = exhaustive("the membership model checker", run)
+    return SeededBug(replacing(owner, attribute, replacement), simulation, QUICK if name in EASY else SLOW)
+
+
+BUGS = {name: _bug(name, *mistake) for name, mistake in MISTAKES.items()}

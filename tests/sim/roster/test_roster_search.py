@@ -4,14 +4,12 @@ import pytest
 
 from tests.sim.roster import starting_watermark, termination
 from tests.sim.roster.elections import SIZES, Election
-from tests.sim.roster.missing_rules import MISTAKES, made
 from tests.sim.roster.random_runs import SIZES as LIVES
 from tests.sim.roster.random_runs import Life
 from tests.sim.roster.states import CASES, Search
 
 QUICK = 600
 """The number of states to visit. The search is breadth-first, so these are the shallowest."""
-EASY = {"a guard accepts before it is on disk", "a proof says itself who was needed", "only the first member leads"}
 
 
 @pytest.mark.parametrize("size", starting_watermark.SIZES)
@@ -38,19 +36,3 @@ def test_shallow_ballot_states_with_liars_satisfy_invariants(size):
 def test_random_runs_satisfy_invariants(size):
     for seed in range(3):
         Life(seed, *size).live()
-
-
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "name", [pytest.param(mistake, marks=() if mistake in EASY else pytest.mark.slow) for mistake in MISTAKES]
-)
-def test_search_detects_each_missing_rule(name):
-    with made(name) as search, pytest.raises(AssertionError):
-        search()
-
-
-@pytest.mark.parametrize("name", MISTAKES)
-def test_each_mutation_still_applies(name):
-    """Otherwise a mutation whose target code has moved would be noticed only in the long searches."""
-    with made(name):
-        pass

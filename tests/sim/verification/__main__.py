@@ -1,11 +1,10 @@
-"""`python -m tests.sim.verification`: search guard verification, or trace a seeded bug."""
+"""`python -m tests.sim.verification`: search guard verification."""
 
 import json
 import sys
 from argparse import ArgumentParser
 from pathlib import Path
 
-from tests.sim.verification.bugs import BUGS
 from tests.sim.verification.exceptions import EXCEPTIONS
 from tests.sim.verification.search import SETUPS, Search, describe
 from tests.support.provenance import provenance
@@ -22,12 +21,8 @@ def main(arguments=None):
     parser.add_argument("--setup", choices=SETUPS, help="search only this deployment")
     parser.add_argument("--depth", type=int, help="the number of events (default: the depth of the proof)")
     parser.add_argument("--walks", type=int, help="the number of random walks (default: as many as in the proof)")
-    parser.add_argument("--bug", choices=BUGS, help="print a counterexample with this seeded bug")
     parser.add_argument("--out", type=Path, help="write the results to this JSON file")
     given = parser.parse_args(arguments)
-    if given.bug:
-        _say(BUGS[given.bug].search().counterexample or "no violation was found")
-        return 0
     limits = {name: value for name in ("depth", "walks") if (value := getattr(given, name)) is not None}
     rows = []
     traces = {}

@@ -84,11 +84,6 @@ def test_no_order_of_events_violates_a_property(name):
     assert search.counts["trials"] > 1000
 
 
-@pytest.mark.parametrize("name", BUGS)
-def test_search_finds_each_seeded_bug(name):
-    assert BUGS[name].search().violation
-
-
 @pytest.mark.parametrize(
     "name",
     [
@@ -109,7 +104,7 @@ def test_search_finds_each_seeded_bug(name):
 )
 def test_trials_find_double_signs_that_the_ledger_would_allow(name, monkeypatch):
     monkeypatch.setattr(hosts.Process, "_fail", lambda *_: None)
-    assert BUGS[name].search().violation == hosts.DOUBLE_SIGN
+    assert BUGS[name].run(0).violations == [hosts.DOUBLE_SIGN]
 
 
 @pytest.mark.parametrize("name", EXCEPTIONS)
@@ -199,14 +194,6 @@ def test_guard_that_missed_several_changes_needs_proof_if_any_of_them_lowered_th
     world = world.run(hosts.Process.install, world.hosts[1].membership.proofs, on=[0])
     hosts.forget()
     assert world.hosts[0].report.report.is_intact is (3 not in sizes)
-
-
-def test_command_prints_a_counterexample(capsys):
-    assert main(["--bug", "any-response-is-proof"]) == 0
-    title, *_, restore, vote = capsys.readouterr().out.splitlines()
-    assert title.startswith("unfounded trust: a (possibly restored) accepts 2/0/2")
-    assert "restore the disk of a" in restore
-    assert PREVOTE in vote
 
 
 def test_command_reports_the_excused_share(capsys, tmp_path):

@@ -9,8 +9,9 @@ from cmkms.cli.migration.hand_back import HandBack
 from cmkms.cli.migration.local_node import LocalNode
 from cmkms.core.guard import proof_rule
 from cmkms.replica.key import deferral
-from tests.sim.commands.bugs import SeededBug, rewrite
+from tests.sim.commands.bugs import fault
 from tests.sim.commands.plans import Plan
+from tests.sim.mutations.patching import rewrite
 
 
 def _take_any_connection_for_the_end(product):
@@ -80,39 +81,39 @@ _TWICE = "double-sign by cmkms and cmkms"
 _THERE = "activate; obey; obey; wait 5"
 
 BUGS = {
-    "cutover-beside-running-node": SeededBug(
+    "cutover-beside-running-node": fault(
         _take_any_connection_for_the_end, _RUNNING, Plan.parse("node-sentry", "start spare; activate; wait 5")
     ),
-    "abandoned-cutover-takes-key": SeededBug(
+    "abandoned-cutover-takes-key": fault(
         _check_only_once,
         _RUNNING,
         Plan.parse("node-own", "activate; obey; start spare; stop node; wait 2; stop spare; undo; start node; wait 3"),
     ),
-    "signer-restarts-as-key-moves": SeededBug(
+    "signer-restarts-as-key-moves": fault(
         _skip_last_check, _RUNNING, Plan.parse("tmkms-own", "stop old; after 2 start old; activate; wait 3")
     ),
-    "state-beside-tmkms-configuration": SeededBug(
+    "state-beside-tmkms-configuration": fault(
         _look_beside_configuration, _BY_OLD_SIGNER, Plan.parse("tmkms-own", f"{_THERE}; export; obey")
     ),
-    "restored-machine": SeededBug(
+    "restored-machine": fault(
         _waive_proof_on_own_node,
         _TWICE,
         Plan.parse("node-own-needed", f"{_THERE}; snapshot; wait 3; restore; wait 3"),
     ),
-    "restored-cutover-is-repeated": SeededBug(
+    "restored-cutover-is-repeated": fault(
         _trust_state_from_before_boot,
         _TWICE,
         Plan.parse("node-own-needed", "edit; restart; wait 2; snapshot; activate; wait 5; restore; activate; wait 5"),
     ),
-    "killed-export-stops-signing": SeededBug(
+    "killed-export-stops-signing": fault(
         _honor_marker_forever,
         "active replica kept from signing",
         Plan.parse("tmkms-own", f"{_THERE}; after 1 kill; export; stop replica; start replica; wait 12"),
     ),
-    "reclaim-during-export": SeededBug(
+    "reclaim-during-export": fault(
         _reclaim_during_export, _BY_OLD_SIGNER, Plan.parse("tmkms-own", f"{_THERE}; after 4 reclaim; export; wait 8")
     ),
-    "reclaim-leaves-key": SeededBug(
+    "reclaim-leaves-key": fault(
         _leave_key_at_reclaim, _BY_OLD_SIGNER, Plan.parse("tmkms-own", f"{_THERE}; export; reclaim; wait 8")
     ),
 }

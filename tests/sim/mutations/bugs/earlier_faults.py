@@ -1,18 +1,19 @@
 """The faults with which cmkms once double-signed, or let the next signer do so.
 
-`tests/sim/commands` puts each one back, and has the sequence of commands that exposes it. A fault that is added there
-must be described here.
+`tests/sim/commands` puts each one back, and has the sequence of commands that exposes it. Describing it here publishes
+it.
 """
 
+from dataclasses import replace
+
 from tests.sim.commands import bugs as command_bugs
-from tests.sim.mutations.bug import BUGS, SeededBug
-from tests.sim.mutations.simulations import commands
+from tests.sim.mutations.bug import BUGS
 
 _PROOF = "a guard with a doubt accepts a new vote only on proof"
 _KNOWN_BOUND = "an export writes only a known bound on what the key has signed"
 _NAMED_RESET = "a reset names the watermark that it discards"
 
-_RULES_AND_EFFECTS = {
+DOUBLE_SIGNS = {
     "restore-without-rpc": (_PROOF, "Restored guards without `rpc` continue from their own records"),
     "restore-with-own-node": (_PROOF, "Restored guards without a sentry continue from their own records"),
     "needed-key-restored-behind-tip": (
@@ -49,8 +50,7 @@ _RULES_AND_EFFECTS = {
     "repeated-reset": (_NAMED_RESET, "Repeating a cluster's reset discards the restarted chain's votes"),
     "repeated-standalone-reset": (_NAMED_RESET, "Repeating a standalone reset discards the restarted chain's votes"),
 }
+"""The rule that each fault violates, and its effect."""
 
-for name, fault in command_bugs.BUGS.items():
-    if fault.kind.startswith("double-sign"):
-        rule, effect = _RULES_AND_EFFECTS[name]
-        BUGS.append(SeededBug(name.replace("-", " "), effect, fault.inject, rule, commands(fault.plan)))
+for name, (rule, effect) in DOUBLE_SIGNS.items():
+    BUGS[name.replace("-", " ")] = replace(command_bugs.BUGS[name], rule=rule, effect=effect)
