@@ -12,8 +12,10 @@ from shlex import quote
 
 from cmkms.config.files import is_missing
 from cmkms.config.key_reference import FILE, KeyReference
-from cmkms.config.model import ChainConfig, NodeConfig, OnOutage, ValidatorAddress
+from cmkms.config.model import ChainConfig, NodeConfig, ValidatorAddress
 from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
+from cmkms.config.settings import INHERITED_BY_FORKS, RPC
+from cmkms.config.writing import chain_values
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import make_private_dir
 from cmkms.core.guard.record_file import readable_record
@@ -54,17 +56,11 @@ class HardFork:
 
     @property
     def settings(self) -> dict[str, str | list[str]]:
-        """The old chain's settings that are not defaults, as values for config.toml.
-
-        `sign_without_proof` is left out, because the new chain may have stake at risk even if the old one had none.
-        """
-        old = self.old
-        values: dict[str, str | list[str]] = {
-            "rpc": old.rpc[0] if len(old.rpc) == 1 else [*old.rpc],
-            "raw_bytes": sorted(old.raw_bytes),
-            "on_outage": "" if old.on_outage is OnOutage.HOLD else old.on_outage.value,
-        }
-        return {key: value for key, value in values.items() if value}
+        """The settings that the new chain inherits, as values for config.toml."""
+        values = chain_values(self.old, INHERITED_BY_FORKS)
+        if len(self.old.rpc) == 1:
+            values[RPC.key] = self.old.rpc[0]
+        return values
 
     @property
     def key(self) -> KeyReference:

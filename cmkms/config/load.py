@@ -407,11 +407,11 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
             f"{MAX_CHAINS:,} chains, and a cluster {MAX_CLUSTER_KEYS}; move the rest to another home"
         )
     if not tables:
-        return (_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False),)
+        return (_read_chain(reader, settings.CHAIN_ID, home, has_own_directory=False),)
 
     chains: list[ChainConfig] = []
     if settings.CHAIN_ID.key in reader.table:
-        chains.append(_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False))
+        chains.append(_read_chain(reader, settings.CHAIN_ID, home, has_own_directory=False))
     else:
         _refuse_top_level_chain_settings(reader)
 
@@ -442,7 +442,7 @@ def _read_chain_table(
     if reader.faulty is not None:
         table_reader.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
     table_reader.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS])
-    chain = _read_chain(table_reader, settings.CHAIN_TABLE_SETTINGS, home, has_own_directory=has_own_directory)
+    chain = _read_chain(table_reader, settings.CHAIN_TABLE_ID, home, has_own_directory=has_own_directory)
     if reader.faulty is not None and table_reader.problems:
         reader.faulty[chain.id or KeyId(table_reader.name)] = "; ".join(table_reader.problems)
         return None
@@ -464,12 +464,8 @@ def _with_own_state(chain: ChainConfig, taken: Container[Path], home: Home) -> C
     return structs.replace(chain, state_file=home.chain_state_file(chain.id))
 
 
-def _read_chain(
-    reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, has_own_directory: bool
-) -> ChainConfig:
-    """Read one chain, using the top-level or the table's form of `chain_settings`. Invalid values are read as None."""
-    # Only these four settings are defined differently in a table. The others are the same in both forms.
-    id_setting, addr_setting, *_, proof_setting, rpc_setting = chain_settings
+def _read_chain(reader: Reader, id_setting: Setting, home: Home, *, has_own_directory: bool) -> ChainConfig:
+    """Read one chain, from the top level or from its table. Invalid values are read as None."""
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
     key_id = KeyId(reader.one(id_setting, syntax.parse_chain_id) or "")
     if reader.given(settings.STATE) is not None or key is None:
@@ -479,9 +475,9 @@ def _read_chain(
         reader.record(settings.STATE, (str(state_file),), "default")
 
     # An invalid list is read as `(None,)`, and `none` parses to an empty value, so keep only the other items.
-    validator_addrs = tuple(filter(None, reader.many(addr_setting, syntax.parse_validator_addr)))
+    validator_addrs = tuple(filter(None, reader.many(settings.VALIDATOR_ADDR, syntax.parse_validator_addr)))
     on_outage = reader.one(settings.ON_OUTAGE, partial(syntax.parse_choice, choices=OnOutage))
-    rpc_urls = [url for url in reader.many(rpc_setting, syntax.parse_rpc) if url]
+    rpc_urls = [url for url in reader.many(settings.RPC, syntax.parse_rpc) if url]
     raw_bytes_ids = [ids for ids in reader.many(settings.RAW_BYTES, syntax.parse_raw_bytes) if ids]
     return ChainConfig(
         id=key_id,
@@ -490,7 +486,7 @@ def _read_chain(
         state_file=state_file,
         names_state=reader.given(settings.STATE) is not None,
         on_outage=on_outage,
-        sign_without_proof=reader.one(proof_setting, syntax.parse_switch),
+        sign_without_proof=reader.one(settings.SIGN_WITHOUT_PROOF, syntax.parse_switch),
         rpc=tuple(dict.fromkeys(rpc_urls)),  # Drop duplicates, but keep the order.
         raw_bytes=frozenset().union(*raw_bytes_ids),
     )

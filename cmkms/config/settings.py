@@ -353,14 +353,21 @@ NODE_SETTINGS: Final = (ID, RAFT_ADDR, HTTP_ADDR, DEFAULT_TTL, PEER, LOG_LEVEL, 
 CHAIN_SETTINGS: Final = (CHAIN_ID, VALIDATOR_ADDR, KEY, STATE, ON_OUTAGE, RAW_BYTES, SIGN_WITHOUT_PROOF, RPC)
 """The settings for a single chain, given at the top of the file or as flags and variables."""
 
-CHAIN_TABLE_SETTINGS: Final = (
-    replace(CHAIN_ID, key="id", hint=""),
-    replace(VALIDATOR_ADDR, hint=""),
-    *CHAIN_SETTINGS[2:-2],
-    replace(SIGN_WITHOUT_PROOF, hint=""),
-    replace(RPC, hint=""),
+CHAIN_TABLE_ID: Final = replace(CHAIN_ID, key="id", hint="")
+CHAIN_TABLE_SETTINGS: Final = tuple(CHAIN_TABLE_ID if setting is CHAIN_ID else setting for setting in CHAIN_SETTINGS)
+"""The settings in a `[[chain]]` table, to which flags and variables do not apply."""
+
+INHERITED_BY_FORKS: Final = tuple(
+    setting
+    for setting in reversed(CHAIN_SETTINGS)
+    if setting not in {CHAIN_ID, VALIDATOR_ADDR, KEY, STATE, SIGN_WITHOUT_PROOF}
 )
-"""The settings in a `[[chain]]` table."""
+"""The settings that a hard fork copies from the old chain, in the order in which they are written.
+
+`sign_without_proof` is left out, because the new chain may have stake at risk even if the old one had none.
+"""
+INHERITED_BY_REPLICAS: Final = (*INHERITED_BY_FORKS, SIGN_WITHOUT_PROOF)
+"""The chain settings that an invited replica copies from a member, besides the addresses and the key."""
 
 RELAY_SERVICE_HOME: Final = "/var/lib/cmkms-relay"
 RELAY_HOME: Final = replace(

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.files import read_text_file
@@ -166,8 +167,13 @@ class Reader:
 
     def given(self, setting: Setting) -> Given | None:
         """Return the unparsed value with the highest precedence, or None if the setting was not given."""
+        setting = self._as_it_applies(setting)
         given = _from_flags(setting, self._flags) or _from_environ(setting, self._environ)
         return given or _from_table(setting, self.table, self.where, self.file.name)
+
+    def _as_it_applies(self, setting: Setting) -> Setting:
+        """Drop a setting's flag and CMKMS_* variables in a nested table, because they apply only to the top level."""
+        return replace(setting, hint="") if self.name else setting
 
     def one[Value](self, setting: Setting, parse: Callable[[str], Value]) -> Value:
         return self.many(setting, parse)[0]
@@ -207,7 +213,8 @@ class Reader:
         # An example that is pasted would name someone else's chain or host, so the advice itself has a placeholder.
         placeholder = setting.metavar or "VALUE"
         line = f"{setting.key} = {show_toml(setting, (placeholder,))}"
-        flag_advice = f", or pass {setting.flag} {placeholder}" if setting.flag else ""
+        flag = self._as_it_applies(setting).flag
+        flag_advice = f", or pass {flag} {placeholder}" if flag else ""
         example = "" if setting.example == placeholder else f" (such as {setting.example})"
         self.problems.append(f"{setting.key} is missing; add {line} to {self.where}{flag_advice}{example}")
 
@@ -215,7 +222,7 @@ class Reader:
         """Add a setting to the effective values, with any secrets redacted."""
         if setting.secret:
             texts = tuple(text if names_source(text) else REDACTED for text in texts)
-        elif setting.key == RPC.key:  # A `[[chain]]` table has its own copy of the setting.
+        elif setting is RPC:
             texts = tuple(map(redact_url, texts))
         elif self.name in KEY_STORES:
             texts = tuple(map(redact, texts))

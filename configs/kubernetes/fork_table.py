@@ -9,8 +9,10 @@ import json
 import sys
 import tomllib
 
-INHERITED = ("validator_addr", "rpc", "key", "raw_bytes", "on_outage")
-"""As in `cmkms chain add`, this omits `sign_without_proof`, because the new chain may have stake at risk."""
+from cmkms.config.settings import CHAIN_SETTINGS  # The pod may run the previous release, so use nothing newer.
+
+_NOT_INHERITED = ("chain_id", "state", "sign_without_proof")
+"""As in `cmkms chain add`, this includes `sign_without_proof`, because the new chain may have stake at risk."""
 
 
 def fork_table(config: str, old: str, new: str) -> str:
@@ -23,7 +25,9 @@ def fork_table(config: str, old: str, new: str) -> str:
         return ""
     if old not in chains:
         sys.exit(f"config.toml has no chain {old}. Its chains are: {', '.join(chains)}")
-    table = {"id": new} | {key: chains[old][key] for key in INHERITED if key in chains[old]}
+    keys = [setting.key for setting in reversed(CHAIN_SETTINGS) if setting.key not in _NOT_INHERITED]
+    nodes_and_key_first = ("validator_addr", "rpc", "key", *keys)
+    table = {"id": new} | {key: chains[old][key] for key in nodes_and_key_first if key in chains[old]}
     # These values are written the same way in JSON.
     return "[[chain]]\n" + "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in table.items())
 

@@ -31,13 +31,6 @@ from cmkms.keys.types import type_of
 from cmkms.replica.home.startup_checks import check_home
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
 
-_CHAIN_SETTINGS: Final = (
-    settings.VALIDATOR_ADDR,
-    settings.RPC,
-    settings.RAW_BYTES,
-    settings.ON_OUTAGE,
-    settings.SIGN_WITHOUT_PROOF,
-)
 _NEW_INVITATION: Final = "repeat the join command with a new invitation"
 _RECEIVED: Final = Path("the key from the member")
 """Stands in for a file name in the errors of `parse_key`."""
@@ -136,7 +129,8 @@ def _config_text(own: NodeConfig, offer: Offer) -> str:
 
 
 def _chain_table(chain: ChainOffer) -> Table:
-    table = _only(chain.settings, {setting.key for setting in _CHAIN_SETTINGS})
+    allowed = (settings.VALIDATOR_ADDR, *settings.INHERITED_BY_REPLICAS)
+    table = _only(chain.settings, {setting.key for setting in allowed})
     return table | {settings.KEY.key: chain.place} if chain.place else table
 
 

@@ -16,10 +16,11 @@ from cmkms.cli.replica_client import ReplicaClient
 from cmkms.config import settings
 from cmkms.config.ids import key_named
 from cmkms.config.key_reference import FILE
-from cmkms.config.model import ChainConfig, HostPort, NodeConfig, OnOutage, Peer, Scheme, ValidatorAddress
+from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.config.redaction import redact_url
 from cmkms.config.secret_sources import names_source
 from cmkms.config.syntax import parse_renewal, parse_ttl
+from cmkms.config.writing import chain_values
 from cmkms.core.errors import CmkmsError
 from cmkms.core.files import read_bounded
 from cmkms.keys.identity import load_identity
@@ -105,14 +106,10 @@ def is_local_url(url: str) -> bool:
 
 def _chain_settings(config: NodeConfig, key: ChainConfig, joiner: Peer) -> Table:
     withheld = withheld_endpoints(key, joiner)
-    table: Table = {
-        settings.VALIDATOR_ADDR.key: [str(_with_relay_id(config, address)) for address in key.validator_addrs],
-        settings.RPC.key: [url for url in key.rpc if url not in withheld],
-        settings.RAW_BYTES.key: sorted(key.raw_bytes),
-        settings.ON_OUTAGE.key: "" if key.on_outage is OnOutage.HOLD else key.on_outage.value,
-        settings.SIGN_WITHOUT_PROOF.key: "true" if key.sign_without_proof else "",
-    }
-    return {name: value for name, value in table.items() if value}
+    offered = replace(key, rpc=tuple(url for url in key.rpc if url not in withheld))
+    addresses = [str(_with_relay_id(config, address)) for address in key.validator_addrs]
+    table: Table = {settings.VALIDATOR_ADDR.key: addresses} if addresses else {}
+    return table | chain_values(offered, settings.INHERITED_BY_REPLICAS)
 
 
 def _with_relay_id(config: NodeConfig, address: ValidatorAddress) -> ValidatorAddress:

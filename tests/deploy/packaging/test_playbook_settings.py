@@ -25,6 +25,14 @@ def test_playbook_knows_every_setting_of_a_replica_and_its_default():
         assert SETTINGS[name].items() <= {(one.key, one.default) for one in known}
 
 
+def test_playbook_knows_which_options_are_lists_and_switches():
+    """The controller has no cmkms to ask."""
+    flagged = [one for one in (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS, *settings.RELAY_SETTINGS) if one.flag]
+    assert {one.key for one in flagged if one.kind is settings.Kind.LIST} == {*INVENTORY["_LISTS"], "peer"}
+    for key in (one.key for one in flagged if one.kind is settings.Kind.SWITCH):
+        assert (INVENTORY["_SWITCHES"][key], INVENTORY["_SWITCHES"][f"no_{key}"]) == ({key: True}, {key: False})
+
+
 @pytest.mark.parametrize(
     "options",
     [

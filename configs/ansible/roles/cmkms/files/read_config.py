@@ -14,16 +14,19 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-_LISTS = ("peer", "validator_addr", "rpc")
-_REPLICA_KEYS = ("id", "peer", "raft_addr", "http_addr", "log_level", "log_format", "default_ttl", "allow_unsafe_disk")
-_CHAIN_KEYS = ("validator_addr", "sign_without_proof", "rpc")
+# The host may run the previous release, so use nothing newer.
+from cmkms.config.settings import CHAIN_ID, CHAIN_SETTINGS, NODE_SETTINGS, Kind
+
+_LISTS = [setting.key for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS) if setting.kind is Kind.LIST]
+_REPLICA_KEYS = [setting.key for setting in NODE_SETTINGS if setting.flag]
+_CHAIN_KEYS = [setting.key for setting in CHAIN_SETTINGS if setting.flag and setting is not CHAIN_ID]
 _OVERRIDES = {"--validator-addr": "cmdline", "CMKMS_VALIDATOR_ADDR": "environ", "COMETKMS_VALIDATOR_ADDR": "environ"}
 """What overrides `validator_addr`, in order of precedence, and the file in /proc/PID that shows it."""
 
 
 def _load(path: str) -> dict[str, Any]:
     text = Path(path).read_text(encoding="utf-8-sig") if path else ""
-    return tomllib.loads(text)  # noqa: TID251 - the playbook imports nothing from cmkms
+    return tomllib.loads(text)  # noqa: TID251 - the operator's own file
 
 
 def _items(value: str | list[str]) -> list[str]:
