@@ -39,7 +39,7 @@ def _configuration() -> Iterator[str]:
     yield "## Chain"
     yield _settings_table(settings.CHAIN_SETTINGS)
     yield "## Key stores"
-    for name, table in settings.KEY_STORES.items():
+    for name, table in settings.STORE_TABLES.items():
         yield f"### `[{name}]`"
         yield _settings_table(table)
     yield "## Key shares"

@@ -12,11 +12,10 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.config.redaction import is_key
-from cmkms.config.settings import KEY_STORE_ALIASES, KEY_STORES, SIGNING_STORES, STORES_WITHOUT_TABLE
+from cmkms.config.settings import KEY_STORE_ALIASES, KEY_STORES
 
 FILE: Final = "file"
 _IN_FILES: Final = (FILE, "encrypted-file")
-_STORES: Final = (*KEY_STORES, *STORES_WITHOUT_TABLE)
 _PUB_KEY: Final = re.compile(r"#((?:0[23])?[0-9A-Fa-f]{64})$")
 
 
@@ -36,7 +35,7 @@ class KeyReference(Struct, frozen=True):
 
     @property
     def is_in_signing_store(self) -> bool:
-        return self.store in SIGNING_STORES
+        return self.store != FILE and KEY_STORES[self.store].signs
 
     @property
     def place(self) -> str:
@@ -81,13 +80,13 @@ def _split_store(text: str, home: Path) -> tuple[str, str]:
     if not text or not text.isprintable():
         raise ValueError("expected an absolute path, or a path relative to the home")
     if not colon:
-        if store in _STORES:
+        if store in KEY_STORES:
             raise ValueError(f"expected {text}:NAME")
         return FILE, text
-    if store in {FILE, *_STORES}:
+    if store in {FILE, *KEY_STORES}:
         return store, name
     # A path may contain a colon, but a prefix that resembles a store's name is probably a typo.
-    if similar_stores := difflib.get_close_matches(store.lower(), _STORES, n=1):
+    if similar_stores := difflib.get_close_matches(store.lower(), KEY_STORES, n=1):
         raise ValueError(f"expected a path or STORE:NAME; did you mean {similar_stores[0]}:{name}?")
     return FILE, text
 

@@ -201,7 +201,7 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
 def _check_keys(reader: Reader) -> None:
     """Report any unknown key at the top level of the file."""
     top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
-    tables = (CHAIN_TABLE, settings.SHARES_TABLE, *settings.KEY_STORES, *settings.KEY_STORE_ALIASES)
+    tables = (CHAIN_TABLE, settings.SHARES_TABLE, *settings.STORE_TABLES, *settings.KEY_STORE_ALIASES)
     reader.check_keys([*(setting.key for setting in top_level), *tables], ignored=[settings.IGNORED_SETTING])
 
 
@@ -214,7 +214,7 @@ def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Read
 def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
     """Read the key store tables. Missing values are reported by the store when it is first used."""
     stores: dict[str, Mapping[str, str]] = {}
-    for store, allowed in settings.KEY_STORES.items():
+    for store, allowed in settings.STORE_TABLES.items():
         table_reader = _open_table(reader, table_name_of(store, reader.table), allowed)
         given = [setting for setting in allowed if table_reader.given(setting) is not None]
         if given:

@@ -3,7 +3,7 @@
 Every `--help` loads this module, so it imports as little as possible.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Final
 
@@ -48,6 +48,8 @@ class Setting(Struct, frozen=True):
     environ: tuple[str, ...] = ()
     secret: bool = False
     """Whether to show only the value's source, never the value itself."""
+    names_account: bool = False
+    """Whether this is the public half of a credential. Each replica has its own, and one may be enough to log in."""
 
     @property
     def flag(self) -> str:
@@ -59,6 +61,22 @@ class Setting(Struct, frozen=True):
         """The environment variables that set this setting, in order of precedence."""
         names = [prefix + self.key for prefix in ENV_PREFIXES] if self.hint else []
         return (*(name.upper() for name in names), *self.environ)
+
+
+class StoreKind(Struct, frozen=True):
+    """What cmkms knows about a key store without importing it, since most need a large or optional library."""
+
+    factory: str | None
+    """The class or function that takes a `StoreTable` and returns the store, as `MODULE:NAME`."""
+    settings: tuple[Setting, ...] = ()
+    table: str = ""
+    """The other store whose table configures this one, if it has none of its own."""
+    aliases: tuple[str, ...] = ()
+    """Alternative names, accepted in references and as table names."""
+    signs: bool = False
+    """Whether it signs with a key and never reveals it."""
+    size_limit: Callable[[Mapping[str, str]], int | None] = lambda _table: None
+    """Given its table, the size in bytes above which it signs nothing, or None if only the store itself can tell."""
 
 
 HOME: Final = Setting(
@@ -218,111 +236,149 @@ _FALLBACK: Final = Setting(
     "passphrase. The copy is used at startup if the store is unreachable, but not if the store denies access.",
     "encrypted-file",
 )
-KEY_STORES: Final[Mapping[str, tuple[Setting, ...]]] = {
-    "encrypted-file": (
-        Setting(
-            "passphrase",
-            "The source of the passphrase: `file:PATH`, `fd:NUMBER`, `credential:NAME` (systemd), `prompt`, or a "
-            "key store reference such as `vault:secret/passphrase`.",
-            "credential:cmkms",
-            secret=True,
+_AWS_KMS_BYTES: Final = 4096
+"""The longest `Message` that AWS KMS accepts."""
+_YUBIHSM_BYTES: Final = 3136
+"""The longest command that a YubiHSM 2 accepts. Before firmware 2.4 it was 2,048 bytes, which we find out by trial."""
+
+KEY_STORES: Final[Mapping[str, StoreKind]] = {
+    "encrypted-file": StoreKind(
+        None,  # It needs its owner and may take its passphrase from another store, so `KeyStores` builds it.
+        settings=(
+            Setting(
+                "passphrase",
+                "The source of the passphrase: `file:PATH`, `fd:NUMBER`, `credential:NAME` (systemd), `prompt`, or a "
+                "key store reference such as `vault:secret/passphrase`.",
+                "credential:cmkms",
+                secret=True,
+            ),
         ),
     ),
-    "vault": (
-        Setting(
-            "addr",
-            "The server's address, or an array of addresses to try in order. Use `unix:///PATH` for an agent's socket.",
-            "https://vault:8200",
-            kind=Kind.LIST,
-            environ=("VAULT_AGENT_ADDR", "BAO_AGENT_ADDR", "VAULT_ADDR", "BAO_ADDR"),
+    "vault": StoreKind(
+        "cmkms.keys.stores.vault:Vault",
+        settings=(
+            Setting(
+                "addr",
+                "The server's address, or an array of addresses to try in order. Use `unix:///PATH` for an agent's "
+                "socket.",
+                "https://vault:8200",
+                kind=Kind.LIST,
+                environ=("VAULT_AGENT_ADDR", "BAO_AGENT_ADDR", "VAULT_ADDR", "BAO_ADDR"),
+            ),
+            Setting(
+                "token",
+                "A token with read access to the key, or the token's source.",
+                "file:priv/token",
+                environ=("VAULT_TOKEN", "BAO_TOKEN"),
+                secret=True,
+            ),
+            Setting("role_id", "The AppRole role ID, to log in without a token.", "cmkms-node-0", names_account=True),
+            Setting("secret_id", "The AppRole secret ID, or its source.", "file:id", secret=True),
+            Setting(
+                "role",
+                "The role for Kubernetes or JWT authentication, as an alternative to a token or AppRole.",
+                "cmkms",
+            ),
+            Setting(
+                "jwt_file",
+                "The file that contains the JWT. It is reread on every login.",
+                "/run/secrets/vault-token",
+                "/var/run/secrets/kubernetes.io/serviceaccount/token",
+            ),
+            Setting(
+                "auth_mount", "The auth method's mount path, if it is not `approle`, `kubernetes` or `cert`.", "jwt"
+            ),
+            Setting("mount", "The KV engine's mount path, if it contains a slash.", "teams/validators"),
+            Setting("namespace", "The Vault namespace, if any.", "ops", environ=("VAULT_NAMESPACE", "BAO_NAMESPACE")),
+            replace(_CA_FILE, environ=("VAULT_CACERT", "BAO_CACERT")),
+            replace(_CLIENT_CERT, environ=("VAULT_CLIENT_CERT", "BAO_CLIENT_CERT")),
+            replace(_CLIENT_KEY, environ=("VAULT_CLIENT_KEY", "BAO_CLIENT_KEY")),
+            _PLAIN_HTTP,
+            _FALLBACK,
         ),
-        Setting(
-            "token",
-            "A token with read access to the key, or the token's source.",
-            "file:priv/token",
-            environ=("VAULT_TOKEN", "BAO_TOKEN"),
-            secret=True,
-        ),
-        Setting("role_id", "The AppRole role ID, to log in without a token.", "cmkms-node-0"),
-        Setting("secret_id", "The AppRole secret ID, or its source.", "file:id", secret=True),
-        Setting(
-            "role", "The role for Kubernetes or JWT authentication, as an alternative to a token or AppRole.", "cmkms"
-        ),
-        Setting(
-            "jwt_file",
-            "The file that contains the JWT. It is reread on every login.",
-            "/run/secrets/vault-token",
-            "/var/run/secrets/kubernetes.io/serviceaccount/token",
-        ),
-        Setting("auth_mount", "The auth method's mount path, if it is not `approle`, `kubernetes` or `cert`.", "jwt"),
-        Setting("mount", "The KV engine's mount path, if it contains a slash.", "teams/validators"),
-        Setting("namespace", "The Vault namespace, if any.", "ops", environ=("VAULT_NAMESPACE", "BAO_NAMESPACE")),
-        replace(_CA_FILE, environ=("VAULT_CACERT", "BAO_CACERT")),
-        replace(_CLIENT_CERT, environ=("VAULT_CLIENT_CERT", "BAO_CLIENT_CERT")),
-        replace(_CLIENT_KEY, environ=("VAULT_CLIENT_KEY", "BAO_CLIENT_KEY")),
-        _PLAIN_HTTP,
-        _FALLBACK,
+        aliases=("openbao",),
     ),
-    "infisical": (
-        Setting("site_url", "The server's URL.", "https://app.infisical.com"),
-        Setting("project_id", "The project ID.", "your-project-id", environ=("KMS_PROJECT_ID",)),
-        Setting("environment", "The environment slug.", "prod", "prod"),
-        Setting("secret_path", "The folder that contains the secret.", "/cmkms", "/"),
-        Setting("client_id", "The client ID of the machine identity.", "your-client-id"),
-        Setting(
-            "client_secret", "The machine identity's client secret, or its source.", "file:priv/client", secret=True
+    "vault-transit": StoreKind("cmkms.keys.stores.vault_transit:Transit", table="vault", signs=True),
+    "infisical": StoreKind(
+        "cmkms.keys.stores.infisical:Infisical",
+        settings=(
+            Setting("site_url", "The server's URL.", "https://app.infisical.com"),
+            Setting("project_id", "The project ID.", "your-project-id", environ=("KMS_PROJECT_ID",)),
+            Setting("environment", "The environment slug.", "prod", "prod"),
+            Setting("secret_path", "The folder that contains the secret.", "/cmkms", "/"),
+            Setting("client_id", "The client ID of the machine identity.", "your-client-id", names_account=True),
+            Setting(
+                "client_secret", "The machine identity's client secret, or its source.", "file:priv/client", secret=True
+            ),
+            Setting(
+                "token",
+                "An access token, or its source, as an alternative to a machine identity.",
+                "file:priv/token",
+                environ=("KMS_TOKEN", "KMS_ACCESS_TOKEN"),
+                secret=True,
+            ),
+            _CA_FILE,
+            _CLIENT_CERT,
+            _CLIENT_KEY,
+            _PLAIN_HTTP,
+            _FALLBACK,
         ),
-        Setting(
-            "token",
-            "An access token, or its source, as an alternative to a machine identity.",
-            "file:priv/token",
-            environ=("KMS_TOKEN", "KMS_ACCESS_TOKEN"),
-            secret=True,
-        ),
-        _CA_FILE,
-        _CLIENT_CERT,
-        _CLIENT_KEY,
-        _PLAIN_HTTP,
-        _FALLBACK,
+        aliases=("lux-kms", "kms"),
     ),
-    "pkcs11": (
-        Setting("module", "The path of the device's PKCS#11 library.", "/usr/lib/softhsm/libsofthsm2.so"),
-        Setting("token", "The token label.", "cmkms"),
-        Setting("serial", "The token's serial number, if several tokens have the same label.", "your-serial-number"),
-        Setting("pin", "The user PIN, or its source.", "credential:pin", secret=True),
+    "pkcs11": StoreKind(
+        "cmkms.keys.stores.pkcs11_device:connect",
+        settings=(
+            Setting("module", "The path of the device's PKCS#11 library.", "/usr/lib/softhsm/libsofthsm2.so"),
+            Setting("token", "The token label.", "cmkms"),
+            Setting(
+                "serial", "The token's serial number, if several tokens have the same label.", "your-serial-number"
+            ),
+            Setting("pin", "The user PIN, or its source.", "credential:pin", secret=True),
+        ),
+        signs=True,
+        # Yubico's module gives every device this label.
+        size_limit=lambda table: _YUBIHSM_BYTES if table.get("token") == "YubiHSM" else None,
     ),
-    "aws-kms": (
-        Setting(
-            "region",
-            "The key's region, unless `key` is an ARN. Defaults to `AWS_REGION`, `AWS_DEFAULT_REGION` or the "
-            "profile's region.",
-            "us-east-1",
+    "aws-kms": StoreKind(
+        "cmkms.keys.stores.aws_kms:connect",
+        settings=(
+            Setting(
+                "region",
+                "The key's region, unless `key` is an ARN. Defaults to `AWS_REGION`, `AWS_DEFAULT_REGION` or the "
+                "profile's region.",
+                "us-east-1",
+            ),
+            Setting(
+                "profile", "A profile in `~/.aws/config` or `~/.aws/credentials` of the user that runs cmkms.", "kms"
+            ),
+            Setting(
+                "endpoint",
+                "The URL to use instead of the region's, such as a VPC endpoint or an emulator.",
+                "https://kms-fips.us-east-1.amazonaws.com",
+            ),
+            Setting(
+                "access_key_id",
+                "The ID of an access key, for a host without an IAM role. It takes precedence over all other "
+                "credentials.",
+                "your-access-key-id",
+                names_account=True,
+            ),
+            Setting(
+                "secret_access_key", "The access key's secret, or its source.", "file:priv/aws-secret", secret=True
+            ),
+            _PLAIN_HTTP,
         ),
-        Setting("profile", "A profile in `~/.aws/config` or `~/.aws/credentials` of the user that runs cmkms.", "kms"),
-        Setting(
-            "endpoint",
-            "The URL to use instead of the region's, such as a VPC endpoint or an emulator.",
-            "https://kms-fips.us-east-1.amazonaws.com",
-        ),
-        Setting(
-            "access_key_id",
-            "The ID of an access key, for a host without an IAM role. It takes precedence over all other credentials.",
-            "your-access-key-id",
-        ),
-        Setting("secret_access_key", "The access key's secret, or its source.", "file:priv/aws-secret", secret=True),
-        _PLAIN_HTTP,
+        aliases=("awskms",),
+        signs=True,
+        size_limit=lambda _table: _AWS_KMS_BYTES,
     ),
 }
-"""The key stores other than a plain file, with the settings in each one's table."""
+"""The key stores other than a plain file, by the name that a key reference gives them."""
 
-STORES_WITHOUT_TABLE: Final = {"vault-transit": "vault"}
-"""Key stores that are configured through another store's table."""
+STORE_TABLES: Final = {name: store.settings for name, store in KEY_STORES.items() if not store.table}
+"""The settings in each key store's table."""
+KEY_STORE_ALIASES: Final = {alias: name for name, store in KEY_STORES.items() for alias in store.aliases}
 
-SIGNING_STORES: Final = frozenset({"vault-transit", "pkcs11", "aws-kms"})
-"""Key stores that sign with a key and never reveal it."""
-
-KEY_STORE_ALIASES: Final = {"lux-kms": "infisical", "kms": "infisical", "openbao": "vault", "awskms": "aws-kms"}
-"""Alternative names for key stores, accepted in references and as table names."""
 RENEW: Final = Setting(
     "renew",
     "How often key shares are renewed (docs/KEYS.md), which invalidates stolen shares: at least `1m`, or "

@@ -25,11 +25,11 @@ from cmkms.config.settings import (
     ENV_PREFIXES,
     HOME,
     IGNORED_SETTING,
-    KEY_STORES,
     NEVER_SIGNED,
     NODE_SETTINGS,
     RELAY_SERVICE_HOME,
     RPC,
+    STORE_TABLES,
     Kind,
     Setting,
 )
@@ -224,7 +224,7 @@ class Reader:
             texts = tuple(text if names_source(text) else REDACTED for text in texts)
         elif setting is RPC:
             texts = tuple(map(redact_url, texts))
-        elif self.name in KEY_STORES:
+        elif self.name in STORE_TABLES:
             texts = tuple(map(redact, texts))
         self.values.append(EffectiveValue(f"{self.name} {setting.key}".strip(), show_toml(setting, texts), source))
 
@@ -268,7 +268,7 @@ def _from_environ(setting: Setting, environ: Mapping[str, str]) -> Given | None:
 
 def given_outside_file(flags: Flags, environ: Mapping[str, str]) -> dict[str, tuple[str, str]]:
     """Return the non-secret values that came from flags and variables, each with its source, by variable name."""
-    store_settings = (setting for table in KEY_STORES.values() for setting in table if not setting.secret)
+    store_settings = (setting for table in STORE_TABLES.values() for setting in table if not setting.secret)
     values: dict[str, tuple[str, str]] = {}
     for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS, *store_settings):
         given = _from_flags(setting, flags) or _from_environ(setting, environ)

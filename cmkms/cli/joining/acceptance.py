@@ -138,10 +138,10 @@ def _store_table(own: NodeConfig, name: str, table: Table) -> Table:
     """Leave out where the member finds its credential if this host has its own, which may be of another kind."""
     if name == settings.SHARES_TABLE:
         return table
-    if name not in settings.KEY_STORES:
+    if name not in settings.STORE_TABLES:
         raise OperatorError("the member uses an unknown key store; use the same release on both hosts")
     own_values: Mapping[str, str] = own.key_stores.get(name, {})
-    secrets = {setting.key for setting in settings.KEY_STORES[name] if setting.secret}
+    secrets = {setting.key for setting in settings.STORE_TABLES[name] if setting.secret}
     has_credential = not secrets.isdisjoint(own_values)
     return _only(table, table.keys() - secrets) if has_credential else table
 

@@ -29,8 +29,6 @@ from cmkms.replica.control.requests import GetKeyHistory
 from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.store import read_key_marker
 
-_ACCOUNT_SETTINGS: Final = frozenset({"role_id", "client_id", "access_key_id"})
-"""The public halves of credentials. Each replica has its own, and one may be enough to log in."""
 _MAX_RELAY_ID_BYTES: Final = 4096
 
 
@@ -137,9 +135,9 @@ def _key_place(config: NodeConfig, key: ChainConfig) -> str:
 def _store_table(config: NodeConfig, store: str, values: Mapping[str, str], joiner: Peer) -> Table:
     """Return a key store's table without its credentials. It only says where the new host finds its own."""
     table: Table = {}
-    for setting in settings.KEY_STORES[store]:
+    for setting in settings.STORE_TABLES[store]:
         value = values.get(setting.key)
-        if value is None or setting.key in _ACCOUNT_SETTINGS:
+        if value is None or setting.names_account:
             continue
         if not setting.secret:
             has_password = "@" in value and "://" in value

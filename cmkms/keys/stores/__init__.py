@@ -1,1 +1,1 @@
-"""Key stores other than local files: Vault KV, Vault Transit, Infisical, PKCS#11 HSMs and AWS KMS."""
+"""Key stores other than local files. `KEY_STORES` in `config/settings.py` lists them."""

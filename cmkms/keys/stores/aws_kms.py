@@ -21,6 +21,7 @@ from cmkms.common.binary import inert
 from cmkms.core.errors import AlreadyThereError, CmkmsError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient, Region
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.deferred_key import DeferredKey
 from cmkms.keys.stores.store import (
     REQUEST_SECONDS,
@@ -29,7 +30,6 @@ from cmkms.keys.stores.store import (
     SigningStore,
     StoreTable,
     pkcs8_of,
-    size_limit,
 )
 from cmkms.keys.types import WholeKey
 
@@ -80,6 +80,11 @@ _RESOLVED: Final[dict[tuple[str, ...], _PublicKey]] = {}
 """The keys that this process has looked up, by name and location. They survive a change of credentials."""
 
 
+def connect(table: StoreTable) -> AwsKms:
+    """Return the store that all keys with these settings share."""
+    return CONNECTIONS.get(table, AwsKms)
+
+
 class AwsKms(SigningStore):
     """Signs with keys in AWS KMS, configured by the `[aws-kms]` table."""
 
@@ -102,7 +107,7 @@ class AwsKms(SigningStore):
         client = KmsClient(region, name, REQUEST_SECONDS)
         resolved = self._resolve(client, name, pub_key)
         sign = partial(_sign, client, resolved.key_id)
-        limit = size_limit(self._table)
+        limit = self._table.size_limit
         raw_pub_key = resolved.public_key[-SEED_BYTES:]  # without its DER header
         return DeferredKey(raw_pub_key, sign, log, limit=limit, credentials=region.credentials)
 

@@ -15,6 +15,7 @@ from cmkms.common.background import in_background
 from cmkms.core.errors import AlreadyThereError, OperatorError
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.ed25519 import SEED_BYTES
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.deferred_key import DeferredKey, Sign
 from cmkms.keys.stores.store import (
     PROBE,
@@ -23,7 +24,6 @@ from cmkms.keys.stores.store import (
     SigningStore,
     StoreTable,
     seed_of,
-    size_limit,
 )
 from cmkms.keys.types import WholeKey, signed_by
 
@@ -50,12 +50,17 @@ _ID_PREFIX: Final = "id="
 """The prefix that marks a key name as an ID rather than a label."""
 
 
+def connect(table: StoreTable) -> Device:
+    """Return the store that all keys with these settings share."""
+    return CONNECTIONS.get(table, Device)
+
+
 class Device(SigningStore):
     """The keys in one PKCS#11 token. Names are key labels."""
 
     def __init__(self, table: StoreTable) -> None:
         self._token = Token(table)
-        self._max_message_bytes = size_limit(table)
+        self._max_message_bytes = table.size_limit
         self._load_lock = threading.Lock()
         """Lets one key be loaded or probed at a time, so that a vote never queues behind all of them."""
 

@@ -25,10 +25,6 @@ POOL_SIZE: Final = 16
 """How many idle TCP connections to keep to a store. Each key has at most one request in flight."""
 _PKCS8_HEADER: Final = bytes.fromhex("302e020100300506032b657004220420")
 """The DER that precedes the seed in an Ed25519 private key (RFC 8410, section 7)."""
-_AWS_KMS_BYTES: Final = 4096
-"""The longest `Message` that AWS KMS accepts."""
-_YUBIHSM_BYTES: Final = 3136
-"""The longest command that a YubiHSM 2 accepts. Before firmware 2.4 it was 2,048 bytes, which we find out by trial."""
 
 
 class InputRejectedError(UnavailableError):
@@ -141,7 +137,12 @@ class StoreTable:
         raise ConfigError(f"[{self.store}] {key} is missing; add {line} under [{self.store}] in config.toml{variable}")
 
     def _setting(self, key: str) -> Setting:
-        return next(setting for setting in KEY_STORES[self.store] if setting.key == key)
+        return next(setting for setting in KEY_STORES[self.store].settings if setting.key == key)
+
+    @property
+    def size_limit(self) -> int | None:
+        """The size in bytes above which the store signs nothing, or None if only the store itself can tell."""
+        return KEY_STORES[self.store].size_limit(self.values)
 
     def path(self, key: str) -> Path | None:
         value = self.get(key)
@@ -154,16 +155,6 @@ class StoreTable:
         if resolved is None:
             return value  # The setting is the secret itself.
         return resolved.decode(errors="replace")
-
-
-def size_limit(table: StoreTable) -> int | None:
-    """Return a size in bytes above which a store signs nothing, or None if only the store itself can tell."""
-    if table.store == "aws-kms":
-        return _AWS_KMS_BYTES
-    # Yubico's module gives every device this label.
-    if table.store == "pkcs11" and table.get("token") == "YubiHSM":
-        return _YUBIHSM_BYTES
-    return None
 
 
 def seed_of(key: WholeKey, place: str) -> bytes:

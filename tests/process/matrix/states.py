@@ -8,7 +8,7 @@ import os
 import shutil
 from contextlib import chdir
 
-from cmkms.config.settings import KEY_STORES
+from cmkms.config.settings import STORE_TABLES
 from judge.signer_cluster import HomeSetup
 from judge.signer_process import CMKMS, run_cmkms
 from tests.support.fork_server import FaultyCluster, launch
@@ -79,7 +79,7 @@ def secrets_misplaced(at):
     config = home / "config.toml"
     tables = "".join(
         f"\n[{store}]\n" + "".join(f'{setting.key} = "{SECRET}"\n' for setting in known if setting.secret)
-        for store, known in KEY_STORES.items()
+        for store, known in STORE_TABLES.items()
     )
     config.write_text(f'rpc = "http://ops:{SECRET}@127.0.0.1:{free_port()}"\n{config.read_text()}{tables}')
     config.chmod(0o600)

@@ -16,7 +16,7 @@ REFERENCE = (DOCS / "REFERENCE.md").read_text()
 TABLES = {
     "Replica": (settings.HOME, *settings.NODE_SETTINGS),
     "Chain": settings.CHAIN_SETTINGS,
-    **{f"`[{name}]`": table for name, table in settings.KEY_STORES.items()},
+    **{f"`[{name}]`": table for name, table in settings.STORE_TABLES.items()},
     f"`[{settings.SHARES_TABLE}]`": (settings.RENEW, settings.RECOVERY, settings.SEALED_BY),
     "Relay": (settings.RELAY_HOME, *settings.RELAY_SETTINGS),
 }
