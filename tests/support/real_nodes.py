@@ -22,11 +22,12 @@ def pytest_configure(config):
 
 def pytest_collection_finish(session):
     """Build missing binaries up front. Tests that need an unavailable one are skipped with the reason."""
-    wanted = [item for item in session.items if any(map(item.path.is_relative_to, _FOLDERS))]
-    if not wanted or session.config.option.collectonly:
+    if session.config.option.collectonly:
         return
+    modules = {item.path: item.module for item in session.items if item.get_closest_marker("realnode")}
+    wanted = [module for path, module in modules.items() if any(map(path.is_relative_to, _FOLDERS))]
     usual = (COMETBFT_0_38,)
-    for program in dict.fromkeys(name for item in wanted for name in getattr(item.module, "PROGRAMS", usual)):
+    for program in dict.fromkeys(name for module in wanted for name in getattr(module, "PROGRAMS", usual)):
         if built(program):
             continue
         print(f"building {program}, once", flush=True)  # noqa: T201 - a build takes minutes
