@@ -45,6 +45,8 @@ _MAX_STATUS_BYTES: Final = 1 << 20
 _LOG_TAIL_LINES: Final = 30
 _POLL_SECONDS: Final = 0.01
 _EXIT_POLL_SECONDS: Final = 0.002
+_EXIT_POLL_SHARE: Final = 0.05
+"""The longer a process takes to exit, the less often it is polled. This is the relative error of the measured time."""
 
 _HTTP: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """An opener that ignores the host's proxy settings, so that loopback requests go directly to the replica."""
@@ -341,9 +343,10 @@ def _wait_for_exit(process: RunningProgram, seconds: float) -> bool:
 
     We poll, because `Popen.wait` with a timeout is only accurate to 50 ms and some Pythons lack `os.pidfd_open`.
     """
-    deadline = time.monotonic() + seconds
+    started_at = time.monotonic()
     while process.poll() is None:
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - started_at
+        if waited > seconds:
             return False
-        time.sleep(_EXIT_POLL_SECONDS)
+        time.sleep(max(_EXIT_POLL_SECONDS, waited * _EXIT_POLL_SHARE))
     return True

@@ -22,6 +22,8 @@ from functools import cache
 from importlib import import_module
 from itertools import count
 from pathlib import Path
+from stat import S_ISREG
+from tempfile import TemporaryFile
 
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CMKMS, CmkmsProcess, environment
@@ -33,9 +35,13 @@ _LATE = (
     "cryptography.hazmat.backends.openssl.backend",
     "encodings.idna",
     "httpcore",
+    "importlib.readers",
     "rich.table",
+    "typer._adapters",
 )
 """Modules that replicas or commands import lazily."""
+_READ_AT_STARTUP = ("PYTHON", "SSL_CERT_")
+"""The prefixes of the environment variables that the fork server has already read."""
 _REQUEST_BYTES = 1 << 17
 _SYS_PIDFD_OPEN = 434
 """The same on every architecture that cmkms supports."""
@@ -54,10 +60,24 @@ def launch(
     more=frozendict(),
     **harm,
 ):
-    """Like `judge.signer_process.launch`, but fork if the program is plain cmkms with no `PYTHON*` variables."""
-    if program != CMKMS or any(name.startswith("PYTHON") for name in more):
+    """Like `judge.signer_process.launch`, but fork if the program is plain cmkms and `more` can still take effect.
+
+    By default, only a service, whose two streams go to one log, tears down its modules when it exits.
+    """
+    if program != CMKMS or any(name.startswith(_READ_AT_STARTUP) for name in more):
         return launch_anew(program, arguments, out, errors, more)
+    harm.setdefault("skips_teardown", out is not errors)
     return _server().start(arguments, out, errors, environment() | more, Path.cwd(), harm)
+
+
+def run(*words, stdout=None, stderr=None, **variables):
+    """Run a command to its end with these environment variables, and capture each stream that is not given a file."""
+    with TemporaryFile("w+") as out, TemporaryFile("w+") as errors:
+        process = launch(CMKMS, [*map(str, words)], stdout or out, stderr or errors, variables)
+        code = process.wait()
+        out.seek(0)
+        errors.seek(0)
+        return subprocess.CompletedProcess(words, code, out.read(), errors.read())
 
 
 class ForkServer:
@@ -185,10 +205,11 @@ def _become(request, descriptors):
     for number, descriptor in enumerate((stdin, *descriptors)):
         os.dup2(descriptor, number)
         os.close(descriptor)
-    if os.isatty(0):  # The inherited streams still assume the server's files.
+    # The inherited streams assume regular files, in which they can seek.
+    if not all(S_ISREG(os.fstat(number).st_mode) for number in (1, 2)):
         sys.stdin = os.fdopen(0, closefd=False)
         sys.stdout = os.fdopen(1, "w", closefd=False)
-        sys.stderr = os.fdopen(2, "w", closefd=False)
+        sys.stderr = os.fdopen(2, "w", buffering=1, closefd=False)
     _shorten_life(request["harm"].get("dies_at", 0))
     _lose_writes(request["harm"].get("forgets_after", 0))
     _slow_down_syncs(request["harm"].get("slow_disk_marker"))
@@ -220,8 +241,8 @@ def _slow_down_syncs(marker):
 def _exit_without_teardown():
     """Skip module teardown, which would copy every page that this process shares with its parent.
 
-    Teardown accounts for two thirds of a short command's run time. Most tests keep it, to see the warnings that it
-    prints.
+    Teardown accounts for much of a short command's run time. Services and the command matrix keep it, to show the
+    warnings that it prints.
     """
     if _skips_teardown[0] and _status and isinstance(_status[0], int | None):
         with suppress(OSError, ValueError):
@@ -258,6 +279,16 @@ def _lose_writes(kept):
         os.pwrite = lambda fd, data, at: write(fd, data, at) if next(writes) <= kept else len(data)
 
 
+def _fill_caches():
+    """Do the slow work that every process would repeat: compile the pages, and read the manual and the trusted CAs."""
+    next(import_module("cmkms.problems.manual").entries())
+    for name in ("cmkms.diagnosis.views.page", "cmkms.secrets.server.app"):
+        page = import_module(name)
+        page.load_template(Path(page.__file__).with_name("page.html"))
+    import_module("cmkms.secrets.http_client").new_http()
+    import_module("cmkms.common.preload").preload()
+
+
 if __name__ == "__main__":
     if source := sys.argv[2:]:
         sys.path[:0] = source
@@ -280,8 +311,6 @@ if __name__ == "__main__":
         with suppress(ModuleNotFoundError):  # another version may have a different module layout
             import_module(name)
     with suppress(ImportError, AttributeError):
-        page = import_module("cmkms.diagnosis.views.page")
-        page.load_template(Path(page.__file__).with_name("page.html"))  # so each replica need not compile it
-        next(import_module("cmkms.problems.manual").entries())
+        _fill_caches()
     gc.freeze()
     _serve(socket.socket(fileno=int(sys.argv[1])))

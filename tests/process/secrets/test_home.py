@@ -1,13 +1,13 @@
 """No key server command leaves files that the service cannot read, even when it is run with sudo."""
 
 import os
-import subprocess
-import sys
+from contextlib import chdir
 
 import pytest
 
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.home import open_home
+from tests.support import fork_server
 from tests.support.command_tree import tree
 
 COMMANDS = {
@@ -33,8 +33,7 @@ def test_root_is_told_to_run_the_command_as_the_owner(tmp_path, command):
     for path in (before := {home, *home.rglob("*")}):
         os.chown(path, 65534, 65534)
     words = f"kms-server {command} {COMMANDS[command]}".split()
-    done = subprocess.run(
-        [sys.executable, "-m", "cmkms", *words], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
+    with chdir(tmp_path):
+        done = fork_server.run(*words)
     assert (done.returncode, f"sudo -u nobody cmkms {' '.join(words)}" in done.stderr) == (2, True), done.stderr
     assert {path: path.stat().st_uid for path in (home, *home.rglob("*"))} == dict.fromkeys(before, 65534)

@@ -4,7 +4,6 @@ import json
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import httpx
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from cmkms.secrets import KMSClient
 from cmkms.secrets.config import DEV_CHAIN, TokenRules, read_service
 from cmkms.secrets.server.doctor import count_ready_and_needed, diagnose_servers
+from tests.support import fork_server
 from tests.support.secrets.key_servers import holders, served
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -60,8 +60,7 @@ def test_doctor_reports_each_problem_with_its_remedy(urls, tmp_path):
         "".join(f'[[operator]]\nid = {number}\nurl = "{url}"\n' for number, url in enumerate(urls, 1))
         + '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
     )
-    command = [sys.executable, "-m", "cmkms", "kms-server", "doctor", "--chain-id", "31337", "--config", config]
-    done = subprocess.run([*command, "-o", "json"], capture_output=True, text=True, check=False)
+    done = fork_server.run("kms-server", "doctor", "--chain-id", "31337", "--config", config, "-o", "json")
     assert done.returncode == 1, done.stderr
     found = {finding["about"]: (finding["kind"], finding["text"]) for finding in json.loads(done.stdout)}
     assert "jwks.json" in found["tokens"][1]

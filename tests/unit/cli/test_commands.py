@@ -9,8 +9,9 @@ import sys
 
 import pytest
 
+from tests.support import fork_server
 from tests.support.operator import CHAIN
-from tests.unit.cli.processes import environment, process
+from tests.unit.cli.processes import process
 
 
 @pytest.mark.parametrize("word", ["tmmks", "state.json"])
@@ -86,7 +87,7 @@ def test_home_defaults_to_the_service_home(ready, monkeypatch, tmp_path):
 
 def test_never_signed_for_unknown_chain_is_refused(ready):
     # Use a subprocess, because `start` hardens the process that runs it.
-    ran = process("start", "--home", str(ready.home), "--never-signed", "other", "--allow-unsafe-disk")
+    ran = fork_server.run("start", "--home", str(ready.home), "--never-signed", "other", "--allow-unsafe-disk")
     assert (ran.returncode, "--never-signed other: no such chain" in ran.stderr) == (2, True)
 
 
@@ -101,17 +102,15 @@ class TestSubprocess:
     def test_closed_pipe_fails_only_commands_that_change_state(self, tmp_path, words, code):
         reading, writing = os.pipe()
         os.close(reading)
-        command = [sys.executable, "-m", "cmkms", *words]
-        home = environment(CMKMS_HOME=str(tmp_path / "home"))
         with os.fdopen(writing, "wb") as output:
-            done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, check=False, timeout=60, env=home)
-        assert (done.returncode, done.stderr) == (code, b"")
+            done = fork_server.run(*words, stdout=output, CMKMS_HOME=str(tmp_path / "home"))
+        assert (done.returncode, done.stderr) == (code, "")
 
     def test_settings_are_read_from_the_environment(self, tmp_path):
         home = str(tmp_path / "h")
-        assert process("init", "--id", "kms-1", "--standalone", CMKMS_HOME=home).returncode == 0
-        assert process("key", "generate", CMKMS_HOME=home).returncode == 0
-        ran = process(
+        assert fork_server.run("init", "--id", "kms-1", "--standalone", CMKMS_HOME=home).returncode == 0
+        assert fork_server.run("key", "generate", CMKMS_HOME=home).returncode == 0
+        ran = fork_server.run(
             "config", "check", COMETKMS_HOME=home, CMKMS_CHAIN_ID="c-1", CMKMS_VALIDATOR_ADDR="unix:///a,unix:///b"
         )
         assert "kms-1 is the standalone signer for c-1." in ran.stdout

@@ -4,8 +4,9 @@ import os
 
 import pytest
 
+from tests.support import fork_server
 from tests.support.operator import CHAIN
-from tests.unit.cli.processes import SERVICE, as_service, process
+from tests.unit.cli.processes import SERVICE, as_service
 
 COMMAND = ("state", "export", CHAIN, "--above", "500")
 
@@ -36,5 +37,5 @@ def test_symlinked_guard_exits_with_code_2(ready):
     guard = ready.activate().files.path
     guard.rename(guard.with_name("elsewhere"))
     guard.symlink_to(guard.with_name("elsewhere"))
-    ran = process("start", "--home", str(ready.home), "--allow-unsafe-disk")
+    ran = fork_server.run("start", "--home", str(ready.home), "--allow-unsafe-disk")
     assert (ran.returncode, "symbolic link" in ran.stderr) == (2, True)

@@ -5,8 +5,6 @@ import fcntl
 import json
 import os
 import re
-import subprocess
-import sys
 
 import pytest
 
@@ -16,6 +14,7 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key, load_key_file
 from cmkms.keys.identity import create_identity, load_identity
 from cmkms.privval.noise import parse_peer_id, peer_id
+from tests.support import fork_server
 
 BIP_173 = "abcdef1qpzry9x8gf2tvdw0s3jn54khce6mua7lmqqqxw"
 """A bech32 test vector from BIP 173."""
@@ -147,7 +146,7 @@ def test_move_completes_despite_closed_pipe(ready):
     os.close(reads)
     move = ("key", "move", "--to", "priv/elsewhere.json", "--home", str(ready.home))
     with os.fdopen(writes) as nobody:
-        subprocess.run([sys.executable, "-m", "cmkms", *move], stdout=nobody, stderr=subprocess.PIPE, check=False)
+        fork_server.run(*move, stdout=nobody)
     assert (ready.key_file.exists(), ready.at_home("key", "check").code) == (False, 0)
 
 

@@ -1,7 +1,6 @@
 """`state export` and `chain allow-height` on a stopped standalone replica that has a doubt, or has none."""
 
 import json
-import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -13,12 +12,12 @@ from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.state_file import render_state
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
+from tests.support import fork_server
 from tests.support.guard_homes import open_alone
 from tests.support.guard_records import precommit, signed
 from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
-from tests.support.releases import NOW
 
 
 def record_of(operator):
@@ -122,8 +121,7 @@ class TestExport:
 
     def test_export_that_cannot_write_its_output_says_how_to_finish(self, intact):
         with Path("/dev/full").open("w") as full:
-            words = (*NOW, "state", "export", "--home", str(intact.home))
-            failed = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+            failed = fork_server.run("state", "export", "--home", intact.home, stdout=full)
         assert (failed.returncode != 0, "again with --above 5" in failed.stderr) == (True, True)
         assert export(intact, "--above", "5") == end_of(5)
 

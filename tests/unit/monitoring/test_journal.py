@@ -3,13 +3,12 @@
 import io
 import logging
 import os
-import subprocess
-import sys
 
 import pytest
 
 from cmkms.common.systemd import CriticalStream
 from cmkms.monitoring.logs import Log
+from tests.support import fork_server
 
 
 def stream_id(fd, other_inode=0):
@@ -42,7 +41,8 @@ def test_line_written_in_pieces_has_one_priority():
 
 @pytest.mark.parametrize("command", ["start", "relay --log-format plain", "kms-server --no-such-flag"])
 def test_error_that_ends_a_service_is_critical(log_pipe, tmp_path, command):
-    words = [sys.executable, "-m", "cmkms", *command.split(), "--home", tmp_path]
-    environment = os.environ | {"JOURNAL_STREAM": stream_id(log_pipe.write_fd)}
-    assert subprocess.run(words, stderr=log_pipe.write_fd, env=environment, check=False).returncode == 2
+    words = [*command.split(), "--home", tmp_path]
+    with open(log_pipe.write_fd, "wb", closefd=False) as journal:
+        done = fork_server.run(*words, stderr=journal, JOURNAL_STREAM=stream_id(log_pipe.write_fd))
+    assert done.returncode == 2
     assert {line[:3] for line in log_pipe.lines() if line} == {"<2>"}
