@@ -8,13 +8,14 @@ from contextlib import closing
 
 import pytest
 from hypothesis import settings
+from nacl.pwhash import argon2id
 
 from cmkms.keys.stores.connections import CONNECTIONS
 from judge import signer_process
 from tests.support import aws_kms, child_processes, fork_server
 from tests.support.packaging import dockerfile_steps
 
-pytest_plugins = ["tests.support.exclusive", "tests.support.real_nodes"]
+pytest_plugins = ["tests.support.exclusive", "tests.support.real_nodes", "tests.support.workers"]
 
 # Per-example deadlines measure the host rather than the code, so rely on the test timeout instead. The blob makes a
 # failure on another host reproducible.
@@ -60,16 +61,18 @@ _SPREAD_OVER_TURNS = {
 
 
 @pytest.fixture(autouse=True)
-def usual_umask():
-    """Reset the umask, which key-handling commands tighten when a test runs them in this process."""
+def fresh_process_state():
+    """Undo what commands leave behind when a test runs them in this process: a tight umask and open key stores."""
     os.umask(0o022)
-
-
-@pytest.fixture(autouse=True)
-def own_store_connections():
-    """Close the connections to key stores after each test, as the end of a process would."""
     yield
     CONNECTIONS.close()
+
+
+@pytest.fixture
+def cheap_encryption(monkeypatch):
+    """Encrypt new files with the lowest cost of Argon2id. A file records its cost, so any process can decrypt it."""
+    monkeypatch.setattr("cmkms.keys.encrypted_file._PASSES", argon2id.OPSLIMIT_MIN)
+    monkeypatch.setattr("cmkms.keys.encrypted_file._MEMORY_BYTES", argon2id.MEMLIMIT_MIN)
 
 
 @pytest.fixture

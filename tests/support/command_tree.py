@@ -1,7 +1,6 @@
 """Inspect the tree of cmkms commands, and check whether a command line would be accepted."""
 
 import re
-from functools import cache
 
 import typer
 import typer.main
@@ -9,16 +8,12 @@ from typer.core import TyperCommand, TyperGroup
 
 from cmkms.cli import app
 
+_ROOT = typer.main.get_command(app)
+
 
 def find_command(words):
     """Return the command that `words` name and the remaining words, or raise `ValueError` for an unknown one."""
-    return _find_command(*words)
-
-
-@cache
-def _find_command(*words):
-    """Look up a command, caching the result because Typer rebuilds the tree for every lookup."""
-    command = typer.main.get_command(app)
+    command = _ROOT
     words = list(words)
     while isinstance(command, TyperGroup) and words and re.match(r"[a-z]", words[0]):
         if words[0] not in command.commands:
@@ -29,9 +24,8 @@ def _find_command(*words):
     return command, words
 
 
-def tree(command=None, name="", *, listed=True):
+def tree(command=_ROOT, name="", *, listed=True):
     """Yield each command's name, the command itself and whether `--help` lists it."""
-    command = command or typer.main.get_command(app)
     for below in getattr(command, "commands", ()):
         _, found, _ = command.resolve_command(typer.Context(command), [below])
         yield from tree(found, f"{name} {below}".strip(), listed=listed and not found.hidden)

@@ -7,6 +7,7 @@ import re
 import shlex
 import textwrap
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 FENCE = re.compile(r"^( *)(```+|~~~+)[ \t]*(\w*)[^\n]*\n(.*?)^\1\2[ \t]*$", re.MULTILINE | re.DOTALL)
@@ -26,6 +27,7 @@ class Fence:
     text: str
 
 
+@cache
 def repository():
     """Return the root of the repository."""
     return Path(__file__).resolve().parents[2]
@@ -81,6 +83,7 @@ def links(text):
     return LINK.findall(re.sub(r"`[^`\n]+`", "", FENCE.sub("", text)))
 
 
+@cache
 def anchors(text):
     """Return a document's anchors: GitHub's slugs for its headings, plus explicit HTML anchors."""
     outside = FENCE.sub("", text)

@@ -1,8 +1,10 @@
 """Run cmkms commands in-process against a dedicated home, as an operator would."""
 
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
+import typer.testing
 from typer.testing import CliRunner
 
 from cmkms.cli import app
@@ -13,6 +15,9 @@ from cmkms.replica.home.key_loading import load_key
 from tests.support.guard_homes import ACTIVATED, kind_of, open_alone
 
 CHAIN = "testnet-1"
+
+# The runner would rebuild an application's commands for every invocation, which takes longer than most commands do.
+typer.testing._get_command = cache(typer.testing._get_command)
 
 
 def config_of(home, **environ):

@@ -22,12 +22,16 @@ def text_of(node):
 
 
 @cache
-def sources():
-    """Return each source file's path and all the nodes of its syntax tree."""
-    paths = sorted((repository() / "cmkms").rglob("*.py"))
+def sources(mentioning=""):
+    """Return each source file's path and all the nodes of its syntax tree.
+
+    Parsing every file takes seconds, so pass a regular expression in `mentioning` if only some can be relevant.
+    """
+    root = repository()
+    files = {path.relative_to(root): path.read_text() for path in sorted((root / "cmkms").rglob("*.py"))}
     gc.disable()  # otherwise the collector repeatedly traverses these long-lived nodes
     try:
-        return [(path.relative_to(repository()), [*ast.walk(ast.parse(path.read_text()))]) for path in paths]
+        return [(path, [*ast.walk(ast.parse(text))]) for path, text in files.items() if re.search(mentioning, text)]
     finally:
         gc.freeze()
         gc.enable()

@@ -16,7 +16,7 @@ def _no_settings_from_elsewhere(monkeypatch):
 
 
 @pytest.fixture
-def operator(tmp_path):
+def operator(tmp_path, cheap_encryption):
     return Operator(tmp_path / "home")
 
 

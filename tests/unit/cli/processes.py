@@ -11,6 +11,7 @@ def environment(**more):
 
 
 def process(*words, **more):
+    """Run a command without the fork server, which is slow but includes the interpreter's startup and the imports."""
     command = [sys.executable, "-m", "cmkms", *words]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=environment(**more))
 

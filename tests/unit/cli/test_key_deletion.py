@@ -226,7 +226,7 @@ def test_only_known_modules_delete_files():
     deleting = {"overwrite", "remove_durably", "unlink", "rmtree"}
     found = {
         str(path)
-        for path, nodes in sources()
+        for path, nodes in sources(mentioning="|".join(deleting))
         for node in nodes
         if (node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else "") in deleting
     }

@@ -319,7 +319,7 @@ def test_key_that_will_be_generated_as_shares_gets_a_recovery_key(operator, tmp_
     assert (tmp_path / "homes" / "recovery.key").read_bytes() == secret
 
 
-def test_shares_sealed_by_an_encrypted_file_in_the_home_can_be_read(homes):
+def test_shares_sealed_by_an_encrypted_file_in_the_home_can_be_read(cheap_encryption, homes):
     host = Operator(homes / "a")
     host.write_secret("passphrase", "correct horse")
     host.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')

@@ -8,13 +8,12 @@ import ssl
 import subprocess
 import sys
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import uvloop
 
-import cmkms
 from cmkms.common.tcp import dial, given_to_loop
+from tests.support.sources import sources
 from tests.support.tcp_reset import reset_on_close
 
 
@@ -57,8 +56,7 @@ def makes_a_transport(node):
 
 
 def test_every_connected_socket_reaches_the_loop_through_given_to_loop():
-    sources = [path.read_text() for path in Path(cmkms.__file__).parent.rglob("*.py")]
-    nodes = [node for source in sources if "socket" in source for node in ast.walk(ast.parse(source))]
+    nodes = [node for _, found in sources(mentioning="socket") for node in found]
     blocks = [node for node in nodes if isinstance(node, ast.With) and "given_to_loop" in ast.unparse(node.items[0])]
     enclosed = {node for block in blocks for node in ast.walk(block)}
     calls = [*filter(makes_a_transport, nodes)]

@@ -20,11 +20,12 @@ from hypothesis import strategies as st
 from cmkms.config.home import Home, check_private_dir, read_secret
 from cmkms.core.errors import DiskError, SecretFileError
 from cmkms.core.files import make_private_dir, write_durably
+from tests.support.strategies import characters
 
 MAX_BYTES = 100
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
 
-chain_ids = st.text(st.characters(codec="utf-8"), min_size=1, max_size=50).filter(lambda text: len(text.encode()) <= 50)
+chain_ids = st.text(characters, min_size=1, max_size=50).filter(lambda text: len(text.encode()) <= 50)
 
 
 @pytest.fixture

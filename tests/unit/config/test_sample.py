@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags, toml_string
 from cmkms.config.writing import render_sample
+from tests.support.strategies import characters
 
 REPOSITORY = Path(__file__).parents[3]
 
@@ -37,7 +38,7 @@ def test_all_given_values_are_written(tmp_path):
     assert (config.chains[0].id, len(config.chains[0].validator_addrs)) == ('c"\\d', 2)
 
 
-@given(st.text())
+@given(st.text(characters))
 def test_any_text_is_written_as_valid_toml(text):
     assert tomllib.loads(f"key = {toml_string(text)}") == {"key": text}
 

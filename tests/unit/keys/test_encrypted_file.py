@@ -16,7 +16,7 @@ FILE = Path("share")
 HERE = {"replica": "node-0", "chain": "testnet-1"}
 
 
-def test_secret_decrypts_only_with_its_passphrase_and_owner():
+def test_secret_decrypts_only_with_its_passphrase_and_owner(cheap_encryption):
     content = Sealer(b"correct").seal(b"a secret", HERE)
     assert b"a secret" not in content
     sealer = Sealer(b"correct")
@@ -35,7 +35,7 @@ def test_secret_decrypts_only_with_its_passphrase_and_owner():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_passphrase_file_saved_on_windows_is_read(tmp_path, encoding):
+def test_passphrase_file_saved_on_windows_is_read(cheap_encryption, tmp_path, encoding):
     file = tmp_path / "passphrase"
     file.write_bytes("grün\r\n".encode(encoding))
     file.chmod(0o600)
@@ -48,6 +48,7 @@ def test_passphrase_file_saved_on_windows_is_read(tmp_path, encoding):
 def test_file_format_matches_documentation():
     header, sealed = Sealer(b"correct").seal(b"a secret", HERE).splitlines()
     reported = json.loads(header)
+    assert (reported["passes"], reported["memory"]) == (3, 64 * 1024 * 1024)
     salt = b64decode(reported["salt"])
     memory = reported["memory"] // 1024
     kdf = Argon2id(salt=salt, length=32, iterations=reported["passes"], lanes=1, memory_cost=memory)

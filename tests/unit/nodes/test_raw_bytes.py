@@ -26,6 +26,7 @@ from judge.wire import SignVoteRequest, VoteReply
 from tests.support.key_files import GOLDEN, put
 from tests.support.node_peers import Listener
 from tests.support.raw_bytes import message
+from tests.support.strategies import characters
 from tests.support.timeouts import eventually
 from tests.support.votes import CHAIN, KEY, is_signature
 from tests.unit.nodes.link_harness import vote
@@ -60,7 +61,7 @@ def test_recorded_requests_get_the_recorded_signatures(tmp_path, name):
         assert encode_signed_raw_bytes_response(*signatures) == recorded["response"]
 
 
-@given(st.text(), st.binary(), st.text())
+@given(st.text(characters), st.binary(), st.text(characters))
 @example("golden-2", PRECOMMIT, "compactBlock")
 @example("", PRECOMMIT, "")
 def test_raw_bytes_can_never_be_a_vote_or_proposal(chain_id, content, unique_id):

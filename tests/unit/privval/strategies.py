@@ -4,9 +4,10 @@ from hypothesis import strategies as st
 
 from cmkms.core.votes.signbytes import CanonicalMessage
 from cmkms.core.votes.values import BlockID, PartSetHeader, Proposal, SignedMsgType, Timestamp, Vote
+from tests.support.strategies import characters
 
 hashes = st.sampled_from([b"", bytes(32), b"\xff" * 32]) | st.binary(min_size=32, max_size=32)
-chain_ids = st.text(max_size=50)
+chain_ids = st.text(characters, max_size=50)
 heights = st.integers(1, 2**63 - 1) | st.integers(1, 300)
 rounds = st.integers(0, 2**31 - 1) | st.integers(0, 3)
 pol_rounds = st.integers(-1, 2**31 - 1) | st.integers(-1, 3)

@@ -3,13 +3,9 @@
 import base64
 import hashlib
 
+import py_ecc  # It loads its packages on first use. Importing them here would cost every worker a second.
 import pytest
 from py_arkworks_bls12381 import G1Point
-from py_ecc.bls.hash_to_curve import hash_to_G1
-from py_ecc.bls.point_compression import compress_G1, decompress_G1
-from py_ecc.bls.typing import G1Compressed
-from py_ecc.optimized_bls12_381 import G2 as GENERATOR
-from py_ecc.optimized_bls12_381 import curve_order, multiply, normalize, pairing
 
 from cmkms.core.errors import OperatorError
 from cmkms.secrets.curve import G2, combine, fits, key_part
@@ -33,22 +29,27 @@ def test_hash_to_curve_matches_rfc_9380(message, x):
     assert point.to_xy_bytes_be()[:48].hex() == x
 
 
-PLACE = hash_to_G1(b"shop", SIGNATURE_DST, hashlib.sha256)
-PUBLIC = multiply(GENERATOR, MASTER % curve_order)
+@pytest.fixture(scope="module")
+def app_point():
+    return py_ecc.bls.hash_to_curve.hash_to_G1(b"shop", SIGNATURE_DST, hashlib.sha256)
 
 
-def test_keys_match_py_ecc():
-    assert key_part(SECRET, "shop") == compress_G1(multiply(PLACE, MASTER)).to_bytes(48, "big")
-    x = normalize(PUBLIC)[0].coeffs
+def test_keys_match_py_ecc(app_point):
+    curve = py_ecc.optimized_bls12_381
+    app_key = py_ecc.bls.point_compression.compress_G1(curve.multiply(app_point, MASTER))
+    assert key_part(SECRET, "shop") == app_key.to_bytes(48, "big")
+    x = curve.normalize(curve.multiply(curve.G2, MASTER))[0].coeffs
     compressed = int.from_bytes(G2.base(SECRET), "big") & ((1 << 765) - 1)
     assert compressed == (int(x[1]) << 384) + int(x[0])
 
 
 @pytest.mark.slow
-def test_pairing_matches_py_ecc():
+def test_pairing_matches_py_ecc(app_point):
+    curve = py_ecc.optimized_bls12_381
     key = key_part(SECRET, "shop")
     assert fits(key, "shop", G2.base(SECRET))
-    assert pairing(GENERATOR, decompress_G1(G1Compressed(int.from_bytes(key, "big")))) == pairing(PUBLIC, PLACE)
+    app_key = py_ecc.bls.point_compression.decompress_G1(int.from_bytes(key, "big"))
+    assert curve.pairing(curve.G2, app_key) == curve.pairing(curve.multiply(curve.G2, MASTER), app_point)
 
 
 def test_application_key_requires_threshold_of_shares():

@@ -71,7 +71,7 @@ def test_recover_says_when_more_keys_are_needed(tmp_path):
     assert "do not reach the threshold yet, and need 1 more" in result.stderr
 
 
-def test_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
+def test_share_is_encrypted_with_a_passphrase(cheap_encryption, tmp_path, monkeypatch):
     home = make_home(tmp_path / "home")
     passphrase = f"file:{secret_file(tmp_path / 'passphrase', 'correct horse')}"
     epoch = split_key(G2, bytes(31) + b"\7", 2, ["1", "2"])["1"]

@@ -11,7 +11,7 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore
 
 
-def test_share_is_encrypted_if_a_passphrase_is_configured(tmp_path):
+def test_share_is_encrypted_if_a_passphrase_is_configured(cheap_encryption, tmp_path):
     home = Home(tmp_path)
     passphrase = tmp_path / "passphrase"
     passphrase.write_text("correct horse")
