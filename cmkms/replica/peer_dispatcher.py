@@ -67,8 +67,6 @@ _MEMBERS_ONLY: Final = (
     IncludedPrecommit,
 )
 """Messages that obtain a signature, move a guard or elect a leader. Keys and shares have stricter checks."""
-_Activity = NodeList | TimingReport | DelayReport | Report | VitalsReport
-_Report = _Activity | NodeInfo | PeerList | ProofReport | StartingGuards | ProvenGuards | RelayedStatus | DisableGuard
 
 
 class PeerDispatcher:
@@ -122,11 +120,7 @@ class PeerDispatcher:
         replica = self._replica
         self._send(member, WatermarkUpdate())  # A peer of protocol version 1 sends updates only after receiving one.
         self._send(member, PeerList(replica.info.members))
-        self._send(member, replica.broadcast.proof_report)
-        self._send(member, replica.broadcast.starting_guards)
-        if replica.broadcast.proven_guards.guards:
-            self._send(member, replica.broadcast.proven_guards)
-        self._send(member, replica.broadcast.node_list)
+        replica.broadcast.send_reports_to(member)
         self._send(member, replica.meter.worst_time)
         # Report a slow disk right away, because the next slow write may end this connection.
         if stall_seconds := self._recent.writes.stall_seconds(self._others.me):
@@ -166,62 +160,22 @@ class PeerDispatcher:
                 # The sender may have just joined under a roster that we do not have yet, so make it retry.
                 self._send(member, Forwarded(message.rpc, message.key_id, NotLeader("", 0)))
             return
+        self._route(other, message)
+
+    def _route(self, other: OtherReplica, message: Message) -> None:  # noqa: C901, PLR0912, PLR0915 - a flat table
+        """Pass a message to the component that handles it. The most frequent messages come first."""
+        replica = self._replica
+        member = other.member
         match message:
+            # Signing
             case Accept() | Peek() | Cosign():
                 self._signing.serve_guard(member, message)
             case Answered() | Peeked() | Cosigned():
                 self._signing.handle_guard_answer(other, message)
             case Forward() | Forwarded():
                 self._signing.handle_forward(member, message)
-            case _ if isinstance(message, _Report):
-                self._handle_report(other, message)
-            case NewKey() | KeyTable() | KeyRequest() | NoiseKey():
-                self._replica.key_rotation.received(other, message)
-            case _:
-                self._handle_control_message(other, message)
 
-    def _handle_report(self, other: OtherReplica, message: _Report) -> None:
-        """Store a peer's report about its nodes, or other information meant for an operator."""
-        match message:
-            case NodeInfo():
-                self._apply_node_info(other, message)
-            case PeerList(members=members):
-                other.listed = {line.id: line.identity for line in members}
-            case ProofReport():
-                other.proof_report = message
-            case StartingGuards(key_ids=key_ids):
-                other.starting_guards = frozenset(key_ids)
-            case ProvenGuards(guards=guards):
-                other.proven_heights = {guard.key_id: guard.height for guard in guards}
-            case _ if isinstance(message, _Activity):
-                self._record_activity(other.member, message)
-            case RelayedStatus():
-                self._others.report(other.member, message)
-            case DisableGuard() if message.key_id in self._keys:
-                other.distrusts[message.key_id] = message.file_id  # A peer is not allowed to disable our guard.
-
-    def _record_activity(self, member: str, message: _Activity) -> None:
-        match message:
-            case NodeList(nodes=nodes):
-                self._recent.directory.receive(member, nodes)
-            case TimingReport(timings=timings):
-                self._recent.receive_timings(member, timings)
-            case DelayReport(delays=delays):
-                self._recent.receive_delays(member, delays)
-            case Report():
-                self._recent.receive_requests(member, message.sync_seconds, message.events)
-            case VitalsReport():
-                self._recent.receive_vitals(member, message.slow_write, message.reaches)
-
-    def _apply_node_info(self, other: OtherReplica, info: NodeInfo) -> None:
-        for chain_id in other.update_node_info(info):
-            for key in self._replica.keys_of(chain_id):
-                key.peer_nodes_changed(is_serving=chain_id in other.served)
-
-    def _handle_control_message(self, other: OtherReplica, message: Message) -> None:
-        replica = self._replica
-        member = other.member
-        match message:
+            # Guards and leadership
             case WatermarkUpdate(guards=guards):
                 self._apply_watermark_updates(other, guards)
             case RaftMessage(data=data):
@@ -231,52 +185,83 @@ class PeerDispatcher:
                 self._apply_status(other, message)
             case SignedSequence():
                 replica.sequences.store(member, other.identity, message)
-            case ActivationProgress():
-                self._apply_activation_progress(other, message)
-            case Shares() | RosterMessage() | UnsignedHeight() | ObservedPrecommit() | IncludedPrecommit():
-                self._dispatch_to_key(other, message)
+            case DisableGuard(key_id=key_id) if key_id in self._keys:
+                other.distrusts[key_id] = message.file_id  # A peer is not allowed to disable our guard.
             case SigningTime():
                 replica.meter.received(other, message)
-            case AccessQuery() | AccessReport():
-                replica.access_survey.received(other, message)
             case Goodbye():
                 replica.voters.stopping.add(member)
+
+            # The peer's recent activity
+            case Report():
+                self._recent.receive_requests(member, message.sync_seconds, message.events)
+            case TimingReport(timings=timings):
+                self._recent.receive_timings(member, timings)
+            case DelayReport(delays=delays):
+                self._recent.receive_delays(member, delays)
+            case VitalsReport():
+                self._recent.receive_vitals(member, message.slow_write, message.reaches)
+
+            # The peer's state
+            case NodeInfo():
+                self._apply_node_info(other, message)
+            case NodeList(nodes=nodes):
+                self._recent.directory.receive(member, nodes)
+            case PeerList(members=members):
+                other.listed = {line.id: line.identity for line in members}
+            case ProofReport():
+                other.proof_report = message
+            case StartingGuards(key_ids=key_ids):
+                other.starting_guards = frozenset(key_ids)
+            case ProvenGuards(guards=proven):
+                other.proven_heights = {guard.key_id: guard.height for guard in proven}
+            case RelayedStatus():
+                self._others.report(member, message)
+            case AccessQuery() | AccessReport():
+                replica.access_survey.received(other, message)
+
+            # Keys and their membership
+            case NewKey() | KeyTable() | KeyRequest() | NoiseKey():
+                replica.key_rotation.received(other, message)
+            case Shares(key_id=key_id, data=data):
+                other.share_reports.note(key_id, data)
+                if (sharing := replica.sharings.get(key_id)) is not None:
+                    sharing.received(member, data)
+            case ActivationProgress(key_id=key_id) if key_id in self._keys:
+                self._apply_activation_progress(other, message)
+            case RosterMessage(key_id=key_id) if key_id in self._keys:
+                self._keys[key_id].roster_change.received(member, message.data)
+            case UnsignedHeight(key_id=key_id) if key_id in self._keys:
+                self._keys[key_id].skipped_heights.observe_remote(member, message)
+            case ObservedPrecommit(key_id=key_id) if key_id in self._keys:
+                self._keys[key_id].observe_precommit(message.sign_bytes, message.signature)
+            case IncludedPrecommit(key_id=key_id) if key_id in self._keys:
+                self._keys[key_id].observe_included(message.height, message.sign_bytes)
+            case (
+                DisableGuard()
+                | ActivationProgress()
+                | RosterMessage()
+                | UnsignedHeight()
+                | ObservedPrecommit()
+                | IncludedPrecommit()
+            ):
+                pass  # Only other replicas serve this key.
             case _:
                 raise PeerError(f"{member} sent an unexpected {type(message).__name__} message")
 
-    def _apply_activation_progress(self, other: OtherReplica, progress: ActivationProgress) -> None:
-        if (key := self._keys.get(progress.key_id)) is not None:
-            other.asked[progress.key_id] = progress.asked
-            # A peer that names fewer members than we do normally means that its operator has excluded the rest. If
-            # another key is already active, however, the peer may only be repeating an outdated peer list.
-            repeats_peer_list = self._replica.voters.has_roster and other.listed.keys() == set(progress.members)
-            if repeats_peer_list:
-                progress = replace(progress, members=())  # An empty list narrows nothing, since it is no majority.
-            key.handle_activation_progress(progress)
+    def _apply_node_info(self, other: OtherReplica, info: NodeInfo) -> None:
+        for chain_id in other.update_node_info(info):
+            for key in self._replica.keys_of(chain_id):
+                key.peer_nodes_changed(is_serving=chain_id in other.served)
 
-    def _dispatch_to_key(
-        self,
-        other: OtherReplica,
-        message: Shares | RosterMessage | UnsignedHeight | ObservedPrecommit | IncludedPrecommit,
-    ) -> None:
-        """Pass a per-key message to the component that handles it."""
-        member = other.member
-        key = self._keys.get(message.key_id)
-        match message:
-            case Shares(data=data):
-                other.share_reports.note(message.key_id, data)
-                if (sharing := self._replica.sharings.get(message.key_id)) is not None:
-                    sharing.received(member, data)
-            case RosterMessage(data=data) if key is not None:
-                key.roster_change.received(member, data)
-            case UnsignedHeight() if key is not None:
-                key.skipped_heights.observe_remote(member, message)
-            case ObservedPrecommit() if key is not None:
-                key.observe_precommit(message.sign_bytes, message.signature)
-            case IncludedPrecommit() if key is not None:
-                key.observe_included(message.height, message.sign_bytes)
-            case _:
-                pass  # Only other replicas serve this key.
+    def _apply_activation_progress(self, other: OtherReplica, progress: ActivationProgress) -> None:
+        other.asked[progress.key_id] = progress.asked
+        # A peer that names fewer members than we do normally means that its operator has excluded the rest. If another
+        # key is already active, however, the peer may only be repeating an outdated peer list.
+        repeats_peer_list = self._replica.voters.has_roster and other.listed.keys() == set(progress.members)
+        if repeats_peer_list:
+            progress = replace(progress, members=())  # An empty list narrows nothing, since it is no majority.
+        self._keys[progress.key_id].handle_activation_progress(progress)
 
     def _apply_status(self, other: OtherReplica, status: Status) -> None:
         replica = self._replica

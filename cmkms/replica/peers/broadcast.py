@@ -63,11 +63,10 @@ class StatusBroadcast:
         self._sent_activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
         self._last_broadcast: Status | None = None
-        self.proof_report = ProofReport(ports.environment.booted_at, ())
-        self.starting_guards = StartingGuards()
-        self.proven_guards = ProvenGuards()
-        self.node_list = NodeList()
-        """The report and the lists that the connected peers have received."""
+        self._proof_report = ProofReport(ports.environment.booted_at, ())
+        initial_reports = (self._proof_report, StartingGuards(), ProvenGuards(), NodeList())
+        self._published: dict[type, Message] = {type(report): report for report in initial_reports}
+        """The latest report of each kind that is sent only when it changes, or when a peer connects."""
         self.node_count = 0
         """The number of node connections in use at the last count."""
         self.change_count = 0
@@ -114,30 +113,33 @@ class StatusBroadcast:
         self._environment.call_soon(self._send_node_list)
 
     def _send_node_list(self) -> None:
-        node_list = NodeList(self._directory.own[:MAX_NODES])
-        if node_list != self.node_list:
-            self.node_list = node_list
-            self._send_to_all(node_list)
+        self._publish(NodeList(self._directory.own[:MAX_NODES]))
 
     def _send_proof_report(self) -> None:
         reports = (key.proof_forecast.reported for key in self._keys.values())
         guards = tuple(report for report in reports if report is not None)
-        if guards != self.proof_report.guards:
-            self.proof_report = ProofReport(self._environment.booted_at, guards)
-            self._send_to_all(self.proof_report)
+        if guards != self._proof_report.guards:  # The boot time is only an estimate, so a new one is no change.
+            self._proof_report = ProofReport(self._environment.booted_at, guards)
+            self._publish(self._proof_report)
 
     def _send_starting_guards(self) -> None:
-        key_ids = tuple(key_id for key_id, key in self._keys.items() if is_guard_starting(key))
-        if key_ids != self.starting_guards.key_ids:
-            self.starting_guards = StartingGuards(key_ids)
-            self._send_to_all(self.starting_guards)
+        self._publish(StartingGuards(tuple(key_id for key_id, key in self._keys.items() if is_guard_starting(key))))
 
     def _send_proven_guards(self) -> None:
         heights = ((key_id, proven_height(key)) for key_id, key in self._keys.items())
         guards = tuple(ProvenGuard(key_id, height) for key_id, height in heights if height is not None)
-        if guards != self.proven_guards.guards:
-            self.proven_guards = ProvenGuards(guards)
-            self._send_to_all(self.proven_guards)
+        self._publish(ProvenGuards(guards))
+
+    def _publish(self, report: Message) -> None:
+        if report != self._published[type(report)]:
+            self._published[type(report)] = report
+            self._send_to_all(report)
+
+    def send_reports_to(self, member: str) -> None:
+        """Send a newly connected peer the reports that the others have already received."""
+        for report in self._published.values():
+            if report != ProvenGuards():  # The peer assumes that no guard is proven.
+                self._send(member, report)
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
