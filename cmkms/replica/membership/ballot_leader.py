@@ -4,18 +4,17 @@ It queries the members and counts their responses. Each guard validates every re
 `core/membership/rules.py`, so this module is responsible only for liveness, not for safety.
 
 A ballot has the four steps that docs/design/SAFETY_REVIEW.md describes: close, agree, vote and install. The leader
-collects responses in the first three, and each guard takes the last one by itself. Before step 1, the leader also
-checks that enough members are ready, so that a ballot that cannot succeed does not pause signing.
+collects responses in the first three (`BallotLeader._run_ballot`), and each guard takes the last one by itself.
 
 The ballot number determines the leader, and each member advances to the next ballot on a growing monotonic timeout.
 `docs/design/adr/0014-members-choose-the-next-roster.md` explains why the members converge.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from statistics import median_low
-from typing import Final
+from typing import Final, NamedTuple, cast
 
 from cmkms.common.binary import quoted
 from cmkms.config.syntax import MIN_TTL_SECONDS
@@ -70,48 +69,15 @@ The more statements it collects, the more precisely it can determine the last si
 """
 
 
-@dataclass(slots=True)
-class _Preparing:
-    """Before step 1: members report whether they are ready, and keep signing. Once enough are, `_Closing` follows."""
-
-    ready: set[str] = field(default_factory=set)
+type _Steps[Result] = Generator[None, tuple[str, Ready | SignedStatement] | None, Result]
+"""A part of a ballot. It is resumed with each member's ID and response, and with None when time has passed."""
 
 
-@dataclass(slots=True)
-class _Closing:
-    """Step 1: the ready members close. `_Agreeing` follows once all have, or a quorum has and the wait expires."""
-
-    request: AskToClose
-    ready: set[str]
-    promises: dict[str, SignedStatement] = field(default_factory=dict)
-    wait_until: float = inf
-    """The monotonic time at which the leader stops waiting for stragglers."""
-
-
-@dataclass(slots=True)
-class _Agreeing:
-    """Step 2: the closed members agree to the roster that their statements imply. `_Voting` follows on a quorum."""
-
-    choice: Choice
-    closed_members: Collection[str]
-    agreements: dict[str, SignedStatement] = field(default_factory=dict)
-
-
-@dataclass(slots=True)
-class _Voting:
-    """Step 3: the members vote for the roster. A quorum of votes proves it was chosen, and ends the election."""
-
-    choice: Choice
-    votes: dict[str, SignedStatement] = field(default_factory=dict)
-
-
-@dataclass(slots=True)
-class _Ballot:
-    """A ballot led by this replica, either for an approved plan or to keep the current members."""
+class _Ballot(NamedTuple):
+    """A ballot that this replica is leading."""
 
     number: int
-    approved: ApprovedPlan | None
-    phase: _Preparing | _Closing | _Agreeing | _Voting = field(default_factory=_Preparing)
+    steps: _Steps[MembershipProof]
 
 
 @dataclass(slots=True)
@@ -252,17 +218,15 @@ class BallotLeader:
         leaders = self._eligible_leaders(approved)
         self._check_timer(leaders, now)
         ballot = self._own_ballot
-        try:
-            if ballot is not None and not self._is_outbid(ballot, leaders):
-                # Our ballot is still running. Responses drive it, except when it waits for stragglers to close.
-                if isinstance(ballot.phase, _Closing) and now >= ballot.phase.wait_until:
-                    self._propose_roster(ballot, ballot.phase.promises)
-                return
-            self._own_ballot = None
-            if self._current_leader(leaders) == self._info.me:
+        if ballot is not None and not self._is_outbid(ballot, leaders):
+            next(ballot.steps, None)  # It may be waiting for stragglers.
+            return
+        self._own_ballot = None
+        if self._current_leader(leaders) == self._info.me:
+            try:
                 self._start_ballot(approved, available)
-        except RosterError as error:
-            self.waiting_for = problem_of(error)
+            except RosterError as error:
+                self.waiting_for = problem_of(error)
 
     def _is_outbid(self, ballot: _Ballot, leaders: list[str]) -> bool:
         """Return True if our ballot cannot succeed, because every quorum has a member that promised a higher one.
@@ -275,7 +239,7 @@ class BallotLeader:
         return any(promise > ballot.number for promise in lowest_promises)
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
-        """Start a ballot by asking which members are ready. Raises `RosterError` if too few are available."""
+        """Choose a ballot number and start that ballot. Raises `RosterError` if too few members are available."""
         roster = self._roster
         connected = self._connected_members
         participants = [member for member in connected if member in available]
@@ -295,9 +259,9 @@ class BallotLeader:
         highest_promise = max(self._promised_ballots.values())
         lowest_usable = max(self._current_ballot_number, highest_promise + 1)
         self._current_ballot_number = self._next_ballot_of(self._info.me, lowest_usable)
-        self._own_ballot = _Ballot(self._current_ballot_number, approved)
-        for member in participants:
-            self._send(member, Prepare(roster.id.hash, self._current_ballot_number, approved))
+        steps = self._run_ballot(self._current_ballot_number, approved, participants)
+        self._own_ballot = _Ballot(self._current_ballot_number, steps)
+        next(steps)
 
     @property
     def _connected_members(self) -> list[str]:
@@ -322,95 +286,123 @@ class BallotLeader:
                 # so such a member then counts as ready.
                 self.waiting_for = ClocksDiffer(member, self._info.me)
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
-                self._count_ready(ballot, member)
+                return _resume(ballot, member, answer)
             case BallotResponse(signed=signed) if ballot is not None and identities.get(member) == signed.identity:
-                return self._count_response(ballot, member, signed)
+                return _resume(ballot, member, signed)
         return None
 
-    def _count_ready(self, ballot: _Ballot, member: str) -> None:
-        """Ask the members to close once enough are ready. Closing too few guards would only interrupt signing."""
-        match ballot.phase:
-            case _Preparing(ready):
-                ready.add(member)
-                if self._approvals.are_enough_ready(self._roster, ready, ballot.approved):
-                    request = AskToClose(self._roster.id.hash, ballot.number, ballot.approved)
-                    ballot.phase = _Closing(request, ready)
-                    for other in sorted(ready):
-                        self._send(other, request)
-            case _Closing(request, ready):  # The others have already been asked, so let this straggler close too.
-                ready.add(member)
-                self._send(member, request)
+    # ------------------------------------------------------------------------------------------------------- one ballot
 
-    def _count_response(self, ballot: _Ballot, member: str, signed: SignedStatement) -> MembershipProof | None:
-        """Count a member's statement toward the ballot's current phase. Return the proof once a quorum has voted."""
+    def _run_ballot(self, number: int, approved: ApprovedPlan | None, members: list[str]) -> _Steps[MembershipProof]:
+        """Lead a ballot, either for an approved plan or to keep the current members, and return the result's proof."""
         roster = self._roster
-        match ballot.phase:
-            case _Closing() as closing:
-                self._count_promise(ballot, closing, member, signed)
-            case _Agreeing(choice, closed_members, agreements):
-                agreements[member] = signed
-                evidence = tuple(agreements.values())
-                if is_quorum_for(evidence, Agreement, roster, choice):
-                    ballot.phase = _Voting(choice)
-                    for other in closed_members:
-                        self._send(other, AskToVote(choice, evidence))
-            case _Voting(choice, votes):
-                votes[member] = signed
-                evidence = tuple(votes.values())
-                if is_quorum_for(evidence, MembershipVote, roster, choice):
-                    approvals = () if ballot.approved is None else ballot.approved.approvals
-                    return MembershipProof(roster, choice.roster, choice.ballot, evidence, approvals)
-        return None
 
-    def _count_promise(self, ballot: _Ballot, closing: _Closing, member: str, signed: SignedStatement) -> None:
-        """Count the promise that a member signs when it closes its guard, and decide how long to wait for the rest."""
-        previous_ballot = self._promised_ballots.get(member, LEGACY_BALLOT)
-        match read_if_valid(signed, Promise, self._roster):
-            case Promise(ballot=ballot.number):
-                closing.promises[member] = signed
-                self._set_closing_deadline(closing)
-            case Promise(ballot=raised_to) if previous_ballot + MAX_BALLOT_INCREMENT <= raised_to < ballot.number:
-                # A member raises its promise by at most `MAX_BALLOT_INCREMENT` per request. This one has taken a full
-                # step and is still below our ballot, so we ask again.
-                self._promised_ballots[member] = raised_to
-                self._send(member, closing.request)
+        # Closing too few guards would only interrupt signing, so first ask which members are ready.
+        self._send_to_each(members, Prepare(roster.id.hash, number, approved))
+        ready = yield from self._await_ready(approved)
 
-    def _set_closing_deadline(self, closing: _Closing) -> None:
-        """End the wait for promises now if every member has promised, or shortly if a quorum has."""
+        # Step 1: the members close their guards, and promise to ignore lower ballots.
+        request = AskToClose(roster.id.hash, number, approved)
+        self._send_to_each(sorted(ready), request)
+        closed, proposal = yield from self._await_promises(request, ready)
+
+        # Step 2: they agree to the roster that follows from their promises.
+        choice = proposal.choice
+        self._send_to_each(closed, proposal)
+        agreements = yield from self._await_quorum(Agreement, choice)
+
+        # Step 3: they vote for it. A quorum of votes proves that it was chosen.
+        self._send_to_each(closed, AskToVote(choice, agreements))
+        votes = yield from self._await_quorum(MembershipVote, choice)
+        approvals = () if approved is None else approved.approvals
+        return MembershipProof(roster, choice.roster, number, votes, approvals)
+
+    def _send_to_each(self, members: Iterable[str], message: Message) -> None:
+        for member in members:
+            self._send(member, message)
+
+    def _await_ready(self, approved: ApprovedPlan | None) -> _Steps[set[str]]:
+        ready: set[str] = set()
+        while True:
+            match (yield):
+                case member, Ready():
+                    ready.add(member)
+                    if self._approvals.are_enough_ready(self._roster, ready, approved):
+                        return ready
+
+    def _await_promises(self, request: AskToClose, ready: set[str]) -> _Steps[tuple[list[str], AskToAgree]]:
+        """Wait until a roster follows from the promises, and return the members that have closed and the proposal."""
+        promises: dict[str, SignedStatement] = {}
+        propose_at = inf
+        while True:
+            match (yield):
+                case member, Ready():  # The others have already been asked, so let this straggler close too.
+                    ready.add(member)
+                    self._send(member, request)
+                case member, SignedStatement() as signed:
+                    promise = read_if_valid(signed, Promise, self._roster)
+                    if promise is not None and promise.ballot == request.ballot:
+                        promises[member] = signed
+                        propose_at = self._schedule_proposal(promises.keys(), ready, propose_at)
+                    elif promise is not None:
+                        self._ask_to_raise_promise(member, promise.ballot, request)
+                case None if self._environment.clock() >= propose_at:
+                    try:
+                        return list(promises), self._proposal(request, promises)
+                    except RosterError as error:
+                        self.waiting_for = problem_of(error)  # A further promise may resolve this.
+
+    def _await_quorum[Backing: (Agreement, MembershipVote)](
+        self, kind: type[Backing], choice: Choice
+    ) -> _Steps[tuple[SignedStatement, ...]]:
+        received: dict[str, SignedStatement] = {}
+        while True:
+            match (yield):
+                case member, SignedStatement() as signed:
+                    received[member] = signed
+                    evidence = tuple(received.values())
+                    if is_quorum_for(evidence, kind, self._roster, choice):
+                        return evidence
+
+    def _ask_to_raise_promise(self, member: str, promised: int, request: AskToClose) -> None:
+        """Repeat the request if a member has raised its promise by as much as it may at once, but not far enough."""
+        previous = self._promised_ballots.get(member, LEGACY_BALLOT)
+        if previous + MAX_BALLOT_INCREMENT <= promised < request.ballot:
+            self._promised_ballots[member] = promised
+            self._send(member, request)
+
+    def _schedule_proposal(self, closed: Collection[str], ready: set[str], scheduled_at: float) -> float:
+        """Return when to stop waiting for promises: now if every member has closed, or shortly after a quorum has."""
         now = self._environment.clock()
-        expected_members = closing.ready.union(self._connected_members)
-        have_all_promised = expected_members <= closing.promises.keys()
-        has_quorum = len(closing.promises) >= self._roster.needed
-        has_deadline = closing.wait_until != inf
-        if have_all_promised:
-            closing.wait_until = now
-        elif has_quorum and not has_deadline:
-            closing.wait_until = now + _STRAGGLER_SECONDS - _TIMER_SLACK_SECONDS
+        if ready.union(self._connected_members).issubset(closed):
+            return now
+        if len(closed) >= self._roster.needed and scheduled_at == inf:
             self._environment.timer(_STRAGGLER_SECONDS, self._schedule_step)
+            return now + _STRAGGLER_SECONDS - _TIMER_SLACK_SECONDS
+        return scheduled_at
 
-    def _propose_roster(self, ballot: _Ballot, promises: dict[str, SignedStatement]) -> None:
-        """Propose the roster that follows from a quorum of statements. Raises `RosterError` if there is none."""
+    def _proposal(self, request: AskToClose, promises: dict[str, SignedStatement]) -> AskToAgree:
+        """Derive the next roster from a quorum of statements. Raises `RosterError` if there is none."""
         roster = self._roster
         highest_signed, last_signature = self._last_signature()
 
         # Choose the statements to rely on. A guard that replaces a lost one has no record of what that one accepted, so
         # its statement is used only if the quorum needs it.
-        reports = statements(promises.values(), roster, ballot.number)
+        reports = statements(promises.values(), roster, request.ballot)
         from_original_guards = [report for report in reports if not report.is_replacement]
         if len(from_original_guards) >= roster.needed:
             reports = from_original_guards
         evidence = tuple(promises[report.member_id] for report in reports)
 
         # If the approved plan cannot start, keep the current members, so that the closed guards can reopen.
-        approved = ballot.approved
-        plan = roster.unchanged_plan
+        approved = request.approved
         if approved is not None and self._approvals.can_start(approved, roster):
             plan = approved.plan
+        else:
+            plan = roster.unchanged_plan
 
-        choice = Choice(ballot.number, derive_successor(roster, ballot.number, reports, plan, highest_signed))
-        ballot.phase = _Agreeing(choice, closed_members=promises.keys())
-        for member in promises:
-            self._send(member, AskToAgree(choice, evidence, approved, last_signature))
+        successor = derive_successor(roster, request.ballot, reports, plan, highest_signed)
+        return AskToAgree(Choice(request.ballot, successor), evidence, approved, last_signature)
 
     def _last_signature(self) -> tuple[HRS, tuple[bytes, bytes] | None]:
         """Return the last HRS signed under this roster with its sign-bytes and signature, or `(NEVER, None)`."""
@@ -420,6 +412,14 @@ class BallotLeader:
         if not issued.sign_bytes or not issued.signature:
             return NEVER, None
         return issued.hrs, (issued.sign_bytes, issued.signature)
+
+
+def _resume(ballot: _Ballot, member: str, response: Ready | SignedStatement) -> MembershipProof | None:
+    """Pass a member's response to a ballot, and return the proof if that completes it."""
+    try:
+        return ballot.steps.send((member, response))
+    except StopIteration as finished:
+        return cast("MembershipProof | None", finished.value)
 
 
 def next_ballot(members: Sequence[str], leader: str, lowest: int) -> int:
