@@ -123,7 +123,8 @@ class Session(asyncio.Protocol):
         self._loop = loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._frames = FrameReader(MAX_HELLO_BYTES)
-        self._own_hello: Hello | None = None
+        self._sent_hello: Hello | None = None
+        """The hello with which we opened the session, if we dialed."""
         self._silent_ticks = 0
         self._is_connection_lost = False
         self._connection_error: Exception | None = None
@@ -156,7 +157,7 @@ class Session(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not subclass `asyncio.Transport`.
         self._transport = stream = cast("asyncio.Transport", transport)
-        self._run_callback(self._call_handler, self._start, stream)
+        self._run_callback(self._call_handler, self._begin_handshake, stream)
 
     def data_received(self, data: bytes) -> None:
         if self.end_reason:
@@ -219,30 +220,65 @@ class Session(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    # -------------------------------------------------------------------------------------------------------- internals
+    # ---------------------------------------------------------------------------------------------------- the handshake
 
-    def _start(self, transport: asyncio.Transport) -> None:
+    def _begin_handshake(self, transport: asyncio.Transport) -> None:
         """Identify the peer from its TLS certificate, start the hello timeout and, if we dialed, send our hello."""
         transport.set_write_buffer_limits(high=MAX_UNSENT_BYTES)
         timeout_reason = f"no hello within {HELLO_SECONDS:.0f} s"
         self._timer = self._loop.call_later(HELLO_SECONDS, self._run_callback, self.end, timeout_reason)
         self.key = proven_key(transport.get_extra_info("ssl_object"))
         self.member = self._owner.member_with(self.key) or ""  # The owner of a new key is not known yet.
-        try:
-            if self.dialed_member:  # Check that the member that we dialed is the one that responded.
-                self._owner.identify(self, self.dialed_member)
-        except SessionDeclinedError as error:
-            self._decline(error)
-            return
+        if self.dialed_member:  # Check that the member that we dialed is the one that responded.
+            self._owner.identify(self, self.dialed_member)
         if self.dialed:
-            self._send_hello()
+            self._sent_hello = self._owner.hello()
+            self.send(self._sent_hello)
 
-    def _send_hello(self) -> Hello:
-        """Send this replica's hello unless it has been sent already, and return it."""
-        if self._own_hello is None:
-            self._own_hello = self._owner.hello()
-            self.send(self._own_hello)
-        return self._own_hello
+    def _finish_handshake(self, frame: bytes) -> None:
+        """Establish the session if this frame is the hello of a peer that may open it. Raises `PeerError`."""
+        versions = versions_of(frame)
+        if versions is None:
+            self._handle_rejection(decode(frame))
+            return
+
+        # Compare the versions before decoding, because another version may use a different layout for the hello.
+        ours = self._sent_hello or self._owner.hello()
+        check_versions(ours, versions, self.member or f"the replica at {self.address}")
+        theirs = decode(frame)
+        if not isinstance(theirs, Hello):
+            raise PeerProtocolError("its first message was not a hello")
+
+        # Find out which member it is, and whether that conflicts with another session or with our peer list.
+        if not self.member:
+            has_active_guard = any(report.phase is GuardPhase.ARMED for report in theirs.guards)
+            self._owner.identify(self, theirs.member_id, signs=has_active_guard)
+        self._owner.admit(self, theirs)
+        check_hello(ours, theirs, self.member)
+
+        # Only an admitted caller gets our hello, and may send full-size messages.
+        if not self.dialed:
+            self.send(ours)
+        self._frames.limit = MAX_FRAME_BYTES
+        self._stop_timer()
+        self.is_established = True
+        self.was_established = True
+        self._tick()
+        self._set_hello_done()
+        self._owner.established(self, theirs)
+
+    def _handle_rejection(self, message: Message | None) -> None:
+        """Handle what a peer sends instead of a hello when it rejects this replica."""
+        match message:
+            case DisableGuard() | SignedSequence():
+                # A peer that takes this process for a duplicate sends these to warn it, and then declines the session.
+                self._owner.received(self, message)
+            case Declined(reason=reason):
+                self._handle_declined(reason)
+            case _:
+                raise PeerProtocolError("its first message was not a hello")
+
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _schedule_work(self) -> None:
         self._owner.turns_of(self.member).run(self._handle_next_event, self._loop.call_soon)
@@ -252,7 +288,7 @@ class Session(asyncio.Protocol):
         try:
             frame = None if self.end_reason else self._frames.next_frame()
             if frame is not None:
-                self._call_handler(self._handle_message if self.is_established else self._handle_handshake, frame)
+                self._call_handler(self._handle_message if self.is_established else self._finish_handshake, frame)
                 return self._is_connection_lost or self._frames.unread > 0
         except Exception as error:  # noqa: BLE001 - the event loop would swallow it
             self._fail(error)
@@ -265,11 +301,14 @@ class Session(asyncio.Protocol):
     def _call_handler[Input](self, handler: Callable[[Input], None], argument: Input) -> None:
         """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
 
-        A bug inside a guard terminates the process.
+        The peer is told why a session is declined. A bug inside a guard terminates the process.
         """
         was_established = self.is_established
         try:
             handler(argument)
+        except SessionDeclinedError as error:
+            self.declined = True
+            self.end_with(Declined(str(error)), str(error))
         except PeerError as error:
             if not was_established:
                 raise
@@ -307,58 +346,6 @@ class Session(asyncio.Protocol):
         if self._echoes_sent_at:
             self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
             self.round_trip = median_low(self.echoes)
-
-    def _handle_handshake(self, frame: bytes) -> None:
-        try:
-            if (versions := versions_of(frame)) is not None:
-                self._handle_hello(self._checked_hello(frame, versions))
-            else:
-                self._handle_message_before_hello(decode(frame))
-        except SessionDeclinedError as error:
-            self._decline(error)
-
-    def _handle_hello(self, hello: Hello) -> None:
-        self._send_hello()
-        self._frames.limit = MAX_FRAME_BYTES
-        self._establish(hello)
-
-    def _checked_hello(self, frame: bytes, versions: tuple[int, int]) -> Hello:
-        """Decode the peer's hello, and raise `PeerError` unless that peer may open this session."""
-        ours = self._own_hello or self._owner.hello()
-        # Check before decoding, because another protocol version may use a different layout for the hello.
-        check_versions(ours, versions, self.member or f"the replica at {self.address}")
-        hello = decode(frame)
-        if not isinstance(hello, Hello):
-            raise PeerProtocolError("its first message was not a hello")
-        if not self.member:
-            has_active_guard = any(report.phase is GuardPhase.ARMED for report in hello.guards)
-            self._owner.identify(self, hello.member_id, signs=has_active_guard)
-        self._owner.admit(self, hello)
-        check_hello(ours, hello, self.member)
-        return hello
-
-    def _decline(self, error: SessionDeclinedError) -> None:
-        self.declined = True
-        self.end_with(Declined(str(error)), str(error))
-
-    def _handle_message_before_hello(self, message: Message | None) -> None:
-        """Handle what a peer sends instead of a hello when it rejects this replica."""
-        match message:
-            case DisableGuard() | SignedSequence():
-                # A peer that takes this process for a duplicate sends these to warn it, and then declines the session.
-                self._owner.received(self, message)
-            case Declined(reason=reason):
-                self._handle_declined(reason)
-            case _:
-                raise PeerProtocolError("its first message was not a hello")
-
-    def _establish(self, hello: Hello) -> None:
-        self._stop_timer()
-        self.is_established = True
-        self.was_established = True
-        self._tick()
-        self._set_hello_done()
-        self._owner.established(self, hello)
 
     def _handle_declined(self, reason: str) -> None:
         self.declined = True
