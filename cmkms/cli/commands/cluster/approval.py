@@ -69,13 +69,9 @@ def approve(
         # Query this at most once per attempt, and only if it is needed.
         unreachable = cache(lambda: chains[0].call(GetMachines()).unreachable)
         for change in deadline.each_chain(tuple(unfinished), "changing"):
-            try:
-                change.advance()
-            except _NotApprovedError as wait:
-                causes = (f"{member}: {unreachable()[member]}" for member in wait.joining if member in unreachable())
-                reasons.append("; ".join((str(wait), *causes)))
-            except NotYetError as wait:
-                reasons.append(str(wait))
+            if waiting := change.advance():
+                causes = (f"{member}: {unreachable()[member]}" for member in waiting.joining if member in unreachable())
+                reasons.append("; ".join((waiting.reason, *causes)))
             else:
                 unfinished.remove(change)
         if unfinished:
@@ -101,12 +97,12 @@ def require_signing_to_resume(
         raise OperatorError(ChangeNeedsSentry(history.chain_id))
 
 
-class _NotApprovedError(NotYetError):
-    """The replica cannot approve the change yet, often because it cannot reach one of the `joining` replicas."""
+class _Waiting(NamedTuple):
+    """Why a change has not taken effect yet."""
 
-    def __init__(self, cause: OperatorError, *, joining: Collection[str]) -> None:
-        super().__init__(cause)
-        self.joining = joining
+    reason: str
+    joining: Collection[str] = ()
+    """The new members, if the replica cannot approve the change. Often, it cannot reach one of them."""
 
 
 class _ChainChange:
@@ -120,25 +116,26 @@ class _ChainChange:
         self._confirmed_plan = confirmed
         self._changes: dict[KeyId, _KeyChange] = {}
 
-    def advance(self) -> None:
-        """Advance every key and print the result, or raise NotYetError if a required key is still pending."""
+    def advance(self) -> _Waiting | None:
+        """Advance every key. Return what the first required key is waiting for, or else print the result."""
         keys = [key for key in self._replica.served_keys() if key.is_active]
         done: list[_ChangeResult] = []
-        blockers: list[NotYetError] = []
+        blockers: list[_Waiting] = []
         for key in keys:
             if (change := self._change_of(key)) is None:
                 continue
-            try:
-                done.append(change.advance())
-            except NotYetError as wait:
-                if key.is_current or change.resets_watermark:
-                    blockers.append(wait)
+            outcome = change.advance()
+            if isinstance(outcome, _ChangeResult):
+                done.append(outcome)
+            elif key.is_current or change.resets_watermark:
+                blockers.append(outcome)
         if blockers:
-            raise blockers[0]
+            return blockers[0]
         if done:
             # One line covers the whole chain, so prefer a key for which something has changed.
             effective = [result for result in done if result.has_effect]
             _report(keys[0].chain_id, effective[0] if effective else done[0])
+        return None
 
     def _change_of(self, key: ServedKey) -> _KeyChange | None:
         """Return a key's change, creating it on first use, or None if the key is to be skipped."""
@@ -177,35 +174,34 @@ class _KeyChange:
         """
         return self._approved_plan is not None and self._approved_plan.lowers_to is not None
 
-    def advance(self) -> _ChangeResult:
-        """Approve the change if necessary, and check its progress.
-
-        Raises:
-            NotYetError: If the change has not taken effect yet.
-            WaitAbortedError: If the members chose a different roster.
-        """
+    def advance(self) -> _ChangeResult | _Waiting:
+        """Approve the change if necessary, and check its progress. Raises WaitAbortedError if it keeps losing."""
         if self._approved_plan is None:
-            self._approved_plan = self._approve()
+            try:
+                self._approved_plan = self._approve()
+            except OperatorError as error:
+                if self._confirmed_plan:
+                    raise
+                return _Waiting(str(error), joining=self._request.identities or ())
         plan = self._approved_plan
         try:
             progress = self._replica.call(GetProgress())
         except OperatorError as error:
-            raise NotYetError(error) from None  # The key has just been retired.
-        if plan.has_effect:
-            self._require_in_effect(plan, progress)
-        return _ChangeResult(progress, plan.has_effect)
+            return _Waiting(str(error))  # The key has just been retired.
+        if not plan.has_effect:
+            return _ChangeResult(progress, has_effect=False)
 
-    def _require_in_effect(self, plan: PlanReply, progress: Progress) -> None:
-        """Return once `plan` has taken effect, or raise as `advance` does."""
         if progress.generation == plan.generation:
-            raise NotYetError(progress.waiting_for or "the members are voting")
+            return _Waiting(progress.waiting_for or "the members are voting")
         if set(progress.members) != set(plan.members) or progress.quorum_size != plan.quorum_size:
             self._prepare_retry(plan, progress)
-            raise NotYetError("another change took effect first")
+            return _Waiting("another change took effect first")
+
         if self._await_lagging_until is None:
             self._await_lagging_until = time.monotonic() + _LAGGING_MEMBER_SECONDS
         if progress.lagging and time.monotonic() < self._await_lagging_until:
-            raise NotYetError(f"the change has taken effect; still waiting for {', '.join(progress.lagging)}")
+            return _Waiting(f"the change has taken effect; still waiting for {', '.join(progress.lagging)}")
+        return _ChangeResult(progress, has_effect=True)
 
     def _prepare_retry(self, plan: PlanReply, progress: Progress) -> None:
         """Drop a plan that another change has superseded, or raise WaitAbortedError if no retry is left."""
@@ -224,15 +220,10 @@ class _KeyChange:
 
     def _approve(self) -> PlanReply:
         """Have the local replica approve the change, and return the plan that it has approved."""
-        try:
-            plan = self._confirmed_plan or self._replica.call(replace(self._request, allow_no_effect=True))
-            # With key shares, even a completed change must be recorded in this host's approved list.
-            if plan.has_effect or self._replica.call(GetProgress()).in_shares:
-                self._replica.call(ApproveChange.approving(self._request, plan.generation))
-        except OperatorError as error:
-            if self._confirmed_plan:
-                raise
-            raise _NotApprovedError(error, joining=self._request.identities or ()) from None
+        plan = self._confirmed_plan or self._replica.call(replace(self._request, allow_no_effect=True))
+        # With key shares, even a completed change must be recorded in this host's approved list.
+        if plan.has_effect or self._replica.call(GetProgress()).in_shares:
+            self._replica.call(ApproveChange.approving(self._request, plan.generation))
         needs_other_hosts = plan.has_effect and plan.approvals > 1
         if needs_other_hosts and not self._confirmed_plan:  # A confirmed plan has already shown this.
             members = ", ".join(plan.former_members)
