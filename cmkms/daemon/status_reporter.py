@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -73,23 +74,11 @@ class StatusReporter:
         Each chain is examined and judged within one step, so its status is consistent, but may be slightly newer than
         that of the replica.
         """
-        config = self._config.at_start
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
-        status = NodeStatus(
-            id=config.id,
-            version=__version__,
-            uptime_seconds=round(time.monotonic() - self._started, 3),
-            is_leader=True,
-            leader_id=config.id,
-            leader_addr=str(config.own_peer.addr),
-            maintenance=self._history.maintained_until,
-        )
-        if len(config.peers) > 1:
-            status = self._with_cluster(status, is_stalled=bool(stall))
         latency_problem = None if stall else replica.latency_problem  # A stall inflates every round trip.
         host_problems = [problem for problem in (stall, *self._local_problems(), latency_problem) if problem]
-        status = with_host_problems(status, host_problems)
+        status = with_host_problems(self._replica_status(is_stalled=bool(stall)), host_problems)
 
         load_errors = self._load_errors()
         served = [key.chain_id for key in self._chains.in_use]
@@ -103,15 +92,26 @@ class StatusReporter:
             yield
         return replace(status, chains=tuple(chains))
 
-    def _with_cluster(self, status: NodeStatus, *, is_stalled: bool) -> NodeStatus:
-        """Add the leader and the peers to a status. `is_stalled` means that this replica's own process is stalling."""
+    def _replica_status(self, *, is_stalled: bool) -> NodeStatus:
+        """Return the status without its chains. `is_stalled` means that this replica's own process is stalling."""
+        config = self._config.at_start
+        new_status = partial(
+            NodeStatus,
+            id=config.id,
+            version=__version__,
+            uptime_seconds=round(time.monotonic() - self._started, 3),
+            maintenance=self._history.maintained_until,
+        )
+        if len(config.peers) <= 1:
+            return new_status(is_leader=True, leader_id=config.id, leader_addr=str(config.own_peer.addr))
+
         replica = self._replica
         links = self._network.statuses()
         lease = self._lease()
         leader_id = "" if lease is None else lease.leader
         # The leader is not necessarily in the peer list, so take the addresses from the connections too.
         addresses = {link.id: link.address for link in links}
-        addresses |= {peer.id: str(peer.addr) for peer in self._config.at_start.peers}
+        addresses |= {peer.id: str(peer.addr) for peer in config.peers}
         # Hide a removed replica that is still in the peer list, unless it is connected. Before any key is active, there
         # are no members, and every peer is shown.
         members = replica.others.identities
@@ -119,8 +119,7 @@ class StatusReporter:
         peers = peer_statuses(shown_links, replica.others)
         if is_stalled:  # A peer that gives up on our stalled handshake only seems to reject us.
             peers = tuple(replace(peer, rejects_us=False, detail="") if peer.rejects_us else peer for peer in peers)
-        return replace(
-            status,
+        return new_status(
             is_leader=replica.leadership.leads,
             leader_id=leader_id,
             leader_addr=addresses.get(leader_id, ""),

@@ -1,5 +1,6 @@
 """Build the status of a chain's nodes from all replicas' connections, since only one replica may see a node."""
 
+from collections import defaultdict
 from collections.abc import Container, Mapping, Sequence
 from operator import attrgetter
 from typing import Final
@@ -64,10 +65,14 @@ def last_votes(requests: Sequence[CompletedRequest]) -> list[SignEvent]:
     That need not be the last one on record, because a relay's copies and the peers' reports arrive out of order.
     """
     votes = [request for request in requests if request.event.kind != SignKind.PROPOSAL]
-    last_recorded_at = {vote.event.who: vote.when for vote in votes}
-    recent = (vote.event for vote in votes if vote.when >= last_recorded_at[vote.event.who] - _REORDERED_SECONDS)
-    highest_by_node = {event.who: event for event in sorted(recent, key=attrgetter("hrs"))}
-    return [*highest_by_node.values()]
+    recorded_at = defaultdict[str, list[float]](list)
+    for vote in votes:
+        recorded_at[vote.event.who].append(vote.when)
+    recent = (vote.event for vote in votes if vote.when >= recorded_at[vote.event.who][-1] - _REORDERED_SECONDS)
+    ascending = defaultdict[str, list[SignEvent]](list)
+    for event in sorted(recent, key=attrgetter("hrs")):
+        ascending[event.who].append(event)
+    return [events[-1] for events in ascending.values()]
 
 
 def without_lost_races(requests: Sequence[CompletedRequest], seen: Seen) -> Sequence[CompletedRequest]:
