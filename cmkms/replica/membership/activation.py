@@ -28,7 +28,7 @@ from cmkms.problems.membership import (
     Starting,
 )
 from cmkms.problems.problem import Several, all_of
-from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
+from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, Wait, next_step
 from cmkms.replica.membership.guard_set import GuardSet
 
 _MAX_STEPS: Final = 8
@@ -157,8 +157,7 @@ class Activation:
         for _ in range(_MAX_STEPS):
             if self._announcement.refused or self._guards.is_active:
                 break
-            step = self._next_step(guard)
-            has_advanced = self._execute(guard, step)
+            has_advanced = self._take_step(guard)
             if not has_advanced:
                 break
             has_changed = True
@@ -234,8 +233,8 @@ class Activation:
             )
         return has_changed
 
-    def _next_step(self, guard: Guard) -> NextStep:
-        """Ask the activation rules for the next step. This also updates `members` and `_has_heard_operator`."""
+    def _take_step(self, guard: Guard) -> bool:  # noqa: C901 - one case for each step
+        """Take the step that the rules call for. Return True if our status changed, so that another may follow."""
         key_id = self._guards.key_id
         peers = self._guards.peers
         absence_reasons = absent(self._others, key_id)
@@ -249,10 +248,8 @@ class Activation:
         reports = [observed.report for observed in (self._guards.own, *peers.values())]
         if any(report.phase is GuardPhase.UNBOUND and report.initial != UNKNOWN for report in reports):
             self._has_heard_operator = True
-        return next_step(key_id, self.members, self._guards.own, peers, known=guard.members, absent=absence_reasons)
 
-    def _execute(self, guard: Guard, step: NextStep) -> bool:
-        """Execute one step. Return True if the local status changed, in which case another step may follow."""
+        step = next_step(key_id, self.members, self._guards.own, peers, known=guard.members, absent=absence_reasons)
         self.is_blocked = isinstance(step, Blocked)
         try:
             match step:
@@ -275,7 +272,7 @@ class Activation:
                     self._announcement.later_signature = merge_watermarks((self._announcement.later_signature, above))
                     hrs = self._guards.own.report.hrs
                     replicas = ", ".join(self.members)
-                    self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
+                    self._log.info("activating this key", chain=key_id, after=hrs.words, replicas=replicas)
                     self._on_activated()
                     return True
                 case Activated():

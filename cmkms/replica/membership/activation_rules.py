@@ -105,7 +105,7 @@ class Blocked(Struct, frozen=True):
 NextStep = Wait | Announce | Bind | Arm | Activated | Blocked
 
 
-def next_step(
+def next_step(  # noqa: C901, PLR0912 - the protocol, in order
     key_id: KeyId,
     members: tuple[str, ...],
     mine: ObservedGuard,
@@ -124,28 +124,54 @@ def next_step(
         known: The members that the local guard is bound to, if known (`Guard.members`).
         absent: Why each missing member is not connected, for display.
     """
-    own_report = mine.report
-    snapshot = _GuardSnapshot(key_id, members, mine, others, absent or {})
-    match own_report.phase:
+    own = mine.report
+    guards = _GuardSnapshot(key_id, members, mine, others, absent or {})
+    match own.phase:
         case GuardPhase.ARMED:
             return Activated()
         case GuardPhase.REFUSED | GuardPhase.DISABLED:
-            return Blocked(snapshot.explain_unusable(own_report))
-        case GuardPhase.BOUND if snapshot.has_active_member(own_report.roster_id):
-            return snapshot.activation_step(known)  # No member activates before all are bound.
-    if problem := snapshot.why_incompatible() or snapshot.why_left_out():
+            return Blocked(guards.explain_unusable(own))
+        case GuardPhase.BOUND if guards.has_active_member(own.roster_id):
+            return guards.activation_step(known)  # No member activates before all are bound.
+
+    # Everything else needs all members to be connected and usable.
+    if problem := guards.why_incompatible() or guards.why_left_out():
         return Blocked(problem)
-    if problem := snapshot.why_waiting():
+    if problem := guards.why_waiting():
         # Wait rather than advise starting over. A missing member may already be active, in which case a bound guard can
         # still activate once that member reconnects.
         return Wait(problem)
-    if own_report.phase is GuardPhase.BOUND:
-        return snapshot.step_if_bound(known)
-    return snapshot.step_if_unbound()
+
+    # Step 1: bind once every peer announces the digest of the same activation.
+    if own.phase is GuardPhase.UNBOUND:
+        if problem := guards.why_start_is_disputed():
+            return Blocked(problem)
+        # Once any guard is bound, only the bound guards determine the initial watermark. A guard that has found a later
+        # signature binds to their watermark too, and then all guards activate above that signature.
+        deciding_reports = guards.in_phase(GuardPhase.BOUND) or guards.in_phase(GuardPhase.UNBOUND)
+        initial = merge_watermarks(report.initial for report in deciding_reports.values())
+        if initial == UNKNOWN:
+            return Wait(NotActivated(key_id))
+        digest = activation_digest(guards.roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
+        if problem := guards.conflicting_binding(guards.roster_id, digest):
+            return Blocked(problem)
+        peers = {member: guard.report for member, guard in guards.present.items() if guard is not mine}
+        if yet_to_agree := tuple(member for member, report in peers.items() if report.agreed_digest != digest):
+            return Announce(digest, AwaitingAgreement(yet_to_agree, str(initial)))
+        return Bind(guards.roster_id, guards.present_members, initial, Agreed(tuple(guards.present), str(initial)))
+
+    # Step 2: activate once every peer is bound. A guard can only ever complete the activation that it is bound to.
+    if problem := guards.conflicting_binding(own.roster_id, own.agreed_digest):
+        return Blocked(problem)
+    if guards.roster_id != own.roster_id:
+        return Blocked(guards.unfinishable(GuardFileChanged()))
+    if unbound := guards.in_phase(GuardPhase.UNBOUND):
+        return Wait(AwaitingBinding(tuple(unbound)))
+    return guards.activation_step(known)
 
 
 class _GuardSnapshot:
-    """A snapshot of all guard statuses. `_present` holds this replica and the connected members, in order."""
+    """A snapshot of all guard statuses."""
 
     def __init__(
         self,
@@ -159,61 +185,25 @@ class _GuardSnapshot:
         self._key_id = key_id
         self._local_guard = mine
         self._others = others
-        self._present = {member: all_guards[member] for member in members if member in all_guards}
+        self.present = {member: all_guards[member] for member in members if member in all_guards}
+        """This replica and the connected members, in order."""
         self._missing = {member: absent.get(member, "not connected") for member in members if member not in all_guards}
-        self._present_members = tuple(guard.member for _, guard in sorted(self._present.items()))
-        self._roster_id = self._roster_of(self._present_members)
+        self.present_members = tuple(guard.member for _, guard in sorted(self.present.items()))
+        self.roster_id = self._roster_of(self.present_members)
         """The ID of the roster that the present guard files would form."""
 
     def in_phase(self, phase: GuardPhase) -> dict[str, GuardStatus]:
         """Return the members whose guards are in `phase`, or were when they were disabled."""
-        return {
-            member: guard.report for member, guard in self._present.items() if _phase_reached(guard.report) is phase
-        }
+        return {member: guard.report for member, guard in self.present.items() if _phase_reached(guard.report) is phase}
 
     def has_active_member(self, roster_id: RosterId) -> bool:
         return any(report.roster_id == roster_id for report in self.in_phase(GuardPhase.ARMED).values())
-
-    def step_if_unbound(self) -> NextStep:
-        """Return the next step for an unbound local guard, given that all members are connected and usable."""
-        if problem := self._contradiction():
-            return Blocked(problem)
-        # Choose the initial watermark. Once any guard is bound, only the bound guards count. A guard that has found a
-        # later signature binds to their watermark too, and then all guards activate above that signature.
-        deciding_reports = self.in_phase(GuardPhase.BOUND) or self.in_phase(GuardPhase.UNBOUND)
-        initial = merge_watermarks(report.initial for report in deciding_reports.values())
-        if initial == UNKNOWN:
-            return Wait(NotActivated(self._key_id))
-
-        # Bind only once every peer announces the digest of the same activation.
-        digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
-        if problem := self._conflicting_binding(self._roster_id, digest):
-            return Blocked(problem)
-        peers = {member: guard for member, guard in self._present.items() if guard is not self._local_guard}
-        yet_to_agree = tuple(member for member, guard in peers.items() if guard.report.agreed_digest != digest)
-        if yet_to_agree:
-            return Announce(digest, AwaitingAgreement(yet_to_agree, str(initial)))
-        return Bind(self._roster_id, self._present_members, initial, Agreed(tuple(self._present), str(initial)))
-
-    def step_if_bound(self, bound_members: tuple[Member, ...]) -> NextStep:
-        """Return the next step for a bound local guard, given that all members are connected and usable.
-
-        The guard can only ever complete the activation that it is bound to.
-        """
-        own_report = self._local_guard.report
-        if problem := self._conflicting_binding(own_report.roster_id, own_report.agreed_digest):
-            return Blocked(problem)
-        if self._roster_id != own_report.roster_id:
-            return Blocked(self._unfinishable(GuardFileChanged()))
-        if unbound := self.in_phase(GuardPhase.UNBOUND):
-            return Wait(AwaitingBinding(tuple(unbound)))
-        return self.activation_step(bound_members)
 
     def activation_step(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the step that activates the local guard, given that all of its members are bound."""
         roster_id = self._local_guard.report.roster_id
         # The guard's record has only the roster's hash, so look for the list of members that matches it.
-        for members in (bound_members, self._present_members):
+        for members in (bound_members, self.present_members):
             if self._roster_of(members) == roster_id:
                 return Arm(roster_id, members, above=self._latest_state_file_signature())
         if self._missing:
@@ -223,7 +213,7 @@ class _GuardSnapshot:
 
     def _latest_state_file_signature(self) -> InitialWatermark:
         """Return the latest valid signature that any member has found in a previous signer's state file."""
-        reported = (guard.report.state_file_signature for guard in self._present.values())
+        reported = (guard.report.state_file_signature for guard in self.present.values())
         return merge_watermarks(watermark for watermark in reported if not watermark_defect(watermark, self._key_id))
 
     # ------------------------------------------------------------------------------------------ obstacles to activation
@@ -231,10 +221,10 @@ class _GuardSnapshot:
     def why_incompatible(self) -> Problem | None:
         """Check for two replicas that cannot be in the same roster."""
         mine = self._local_guard
-        for member, guard in self._present.items():
+        for member, guard in self.present.items():
             if guard.report.key_hash != mine.report.key_hash and guard.report.phase is not GuardPhase.REFUSED:
                 return KeysDiffer(member, self._key_id, mine.member_id)
-        for first, second in combinations(self._present.values(), 2):
+        for first, second in combinations(self.present.values(), 2):
             names = (first.member_id, second.member_id)
             if first.identity == second.identity:
                 return CopiedHome(names, "identity")
@@ -256,18 +246,18 @@ class _GuardSnapshot:
         me = self._local_guard.member_id
         return ActivatedWithoutGuard(tuple(peers_ahead), roster_id, is_moving=not activated, local=me)
 
-    def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
+    def conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
         """Check whether another guard is bound to a different activation."""
         for member, report in self.in_phase(GuardPhase.BOUND).items():
             if report.roster_id != roster_id:
-                return self._unfinishable(OtherActivation(member, report.roster_id, roster_id))
+                return self.unfinishable(OtherActivation(member, report.roster_id, roster_id))
             if report.agreed_digest != digest:
-                return self._unfinishable(OtherStart(member, report.hrs))
+                return self.unfinishable(OtherStart(member, report.hrs))
         return None
 
-    def _contradiction(self) -> Problem | None:
+    def why_start_is_disputed(self) -> Problem | None:
         """Check that the members' initial watermarks are valid, and do not contradict what any member knows."""
-        reports = {member: guard.report for member, guard in self._present.items()}
+        reports = {member: guard.report for member, guard in self.present.items()}
         for member, report in reports.items():
             if defect := watermark_defect(report.initial, self._key_id):
                 return UnusableStart(member, self._key_id, str(defect))
@@ -292,10 +282,10 @@ class _GuardSnapshot:
         disputing_member = with_sign_state[0]
         dispute = NeverSignedDisputed(tuple(never_signed), disputing_member, watermarks[disputing_member].hrs)
         if self.in_phase(GuardPhase.BOUND):
-            return self._unfinishable(dispute)
+            return self.unfinishable(dispute)
         return CorrectAndRestart(dispute)
 
-    def _unfinishable(self, cause: Problem) -> Problem:
+    def unfinishable(self, cause: Problem) -> Problem:
         return ActivationFailed(cause, tuple(self.in_phase(GuardPhase.BOUND)), self._key_id)
 
     def explain_unusable(self, report: GuardStatus) -> Problem:
@@ -319,7 +309,7 @@ class _GuardSnapshot:
             return None
         if bound := self.in_phase(GuardPhase.BOUND):
             problems.append(ReadyToBegin(tuple(bound)))
-        elif merge_watermarks(guard.report.initial for guard in self._present.values()) == UNKNOWN:
+        elif merge_watermarks(guard.report.initial for guard in self.present.values()) == UNKNOWN:
             problems.append(NotActivated(self._key_id))
         return all_of(problems)
 

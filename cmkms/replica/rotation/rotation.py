@@ -1,7 +1,8 @@
 """One replica's side of a consensus key rotation (`cmkms key rotate`).
 
-The replica on which the command runs creates the key. `exchange.py` distributes it to the other members, and
-`retirement.py` retires the old key. Every step is idempotent, so an interrupted command can simply be run again.
+The replica on which the command runs creates and activates the key (`KeyRotation.advance`). `exchange.py` distributes
+it to the other members, and `retirement.py` retires the old key once the chain has switched. Every step is idempotent,
+so an interrupted command can simply be run again.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -181,21 +182,17 @@ class KeyRotation:
         return keys.in_use.guard
 
     def received(self, other: OtherReplica, message: NewKey | KeyTable | KeyRequest | NoiseKey) -> None:
-        if isinstance(message, KeyTable):
-            self.exchange.store_table(other, message)
-            self.synchronize(message.chain_id)
-            return
-        # A `NewKey` or `KeyRequest` carries a key ID in its `chain_id` field.
-        chain = message.chain_id if isinstance(message, NoiseKey) else chain_of(message.key_id)
-        keys = self.keys(chain)
-        if keys is None:
-            return
-        if isinstance(message, NoiseKey):
-            self._noise_keys.received(keys, other, message)
-        elif isinstance(message, KeyRequest):
-            self.exchange.answer_request(keys, other, message)
-        else:
-            self.exchange.receive_key(keys, other, message)
+        """Handle a peer's message about a chain's keys, unless it needs a key and we serve none for that chain."""
+        match message:
+            case KeyTable(chain_id=chain):
+                self.exchange.store_table(other, message)
+                self.synchronize(chain)
+            case NoiseKey(chain_id=chain) if keys := self.keys(chain):
+                self._noise_keys.received(keys, other, message)
+            case KeyRequest(key_id=key_id) if keys := self.keys(chain_of(key_id)):
+                self.exchange.answer_request(keys, other, message)
+            case NewKey(key_id=key_id) if keys := self.keys(chain_of(key_id)):
+                self.exchange.receive_key(keys, other, message)
 
     # ------------------------------------------------------------------------------------------------- operator actions
 
@@ -239,16 +236,32 @@ class KeyRotation:
                 f"the new key is now {state or 'out of date'}, so there is no transaction to send; see `cmkms key "
                 "show`, and run `cmkms key rotate` on one replica if you still need a new key"
             )
-        if state is None:  # The key has not been stored yet.
+
+        # Step 1: create and store the key. One that is generated as shares has no material until the DKG has run.
+        current = keys.in_use
+        if state is None:
             if obstacle := self._why_not_create(keys):
                 return obstacle
-            return self._create(keys, key_id, shares=shares)
+            key = None
+            if not shares and current.sharing is None:
+                key_type = KEY_TYPES[current.consensus_key.type_name]
+                key = self._unstored_keys.setdefault(key_id, generate_key(key_type))
+            self.home.add(key_id, key, keys.new_entry())
+            return self._reported_obstacle(keys) or Obstacle(StoringKey(), needs_operator=False)
         self._unstored_keys.pop(key_id, None)
+
+        # Step 2: activate it with the current key's members. Its guards may start from zero only if RPC confirms that
+        # it is not a validator.
         new_key = keys.served.get(key_id)
-        if new_key is not None and self._may_activate(keys, new_key):
-            founders = tuple(sorted(member for member, _ in keys.in_use.guard.founders))
-            with suppress(OperatorError):  # `obstacle` reports why the key is still inactive.
-                new_key.activation.begin(NEVER_SIGNED, founders)
+        if new_key is not None and not new_key.is_active:
+            report = new_key.on_chain.newest_report
+            is_unknown_to_chain = report is not None and report.is_outside
+            if is_unknown_to_chain and not self.exchange.missing_keys(keys):
+                founders = tuple(sorted(member for member, _ in current.guard.founders))
+                with suppress(OperatorError):  # `obstacle` reports why the key is still inactive.
+                    new_key.activation.begin(NEVER_SIGNED, founders)
+
+        # Step 3: distribute it, and wait until every member can sign with it.
         self.exchange.step(keys)
         return self.obstacle(keys, key_id)
 
@@ -286,21 +299,6 @@ class KeyRotation:
         return Obstacle(AwaitingKeyReports(yet_to_report), needs_operator=False) if yet_to_report else None
 
     # -------------------------------------------------------------------------------------------------------- internals
-
-    def _create(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle:
-        """Start creating the new key, and return what the rotation is now waiting for."""
-        current = keys.in_use
-        key = None  # A key that is generated as shares has no material until the DKG has run.
-        if not shares and current.sharing is None:
-            key_type = KEY_TYPES[current.consensus_key.type_name]
-            key = self._unstored_keys.setdefault(key_id, generate_key(key_type))
-        self.home.add(key_id, key, keys.new_entry())
-        return self._reported_obstacle(keys) or Obstacle(StoringKey(), needs_operator=False)
-
-    def _may_activate(self, keys: ValidatorKeys, new: OpenKey) -> bool:
-        if new.is_active:
-            return False
-        return _is_unknown_to_chain(new) and not self.exchange.missing_keys(keys)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
         """Return the reason, if any, why the chain's next key must not be created yet."""
@@ -401,9 +399,3 @@ def _check_new_key(current: OpenKey, *, shares: bool) -> None:
             f"the key for {chain} is in {current.config.key.store}, which cannot give the other replicas a copy; run "
             "`cmkms key rotate --shares` so that no host holds the whole new key"
         )
-
-
-def _is_unknown_to_chain(new: OpenKey) -> bool:
-    """Return True if RPC confirms that the key is not a validator, so that its guards may start from zero."""
-    report = new.on_chain.newest_report
-    return report is not None and report.is_outside

@@ -7,8 +7,6 @@ key. Each attempt looks at what is true now, which is also why an interrupted cu
 None of this is proof for the guards, which apply the proof rule as after any other activation.
 """
 
-from collections.abc import Generator
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -109,10 +107,15 @@ class Cutover:
         self._request_deadline: Deadline | None = None
 
     def take_over(self) -> None:
+        """Wait for the operator to stop the old signer, take its key, and activate the guards after its last vote."""
         self._watch.signer.require_replaceable()
         self._confirm()
-        with self._leaving_node_on_failure():
+        try:
             activation = self._deadline.wait_for(self._retire_old_signer, _RESUME)
+        except BaseException:
+            if self._watch.signer.kind is SignerKind.TMKMS:
+                stop_dialing(self._home, self._chain.id)  # Leave the node to tmkms, which still has its key.
+            raise
         signer = self._watch.signer
         typer.echo(printable(f"The old key is now {signer.key_aside}, so {signer.name} cannot sign with it."))
         self._replica.call(activation)
@@ -122,19 +125,21 @@ class Cutover:
 
         Raises NotYetError, with the operator's next step, if the signer has not stopped. It then still has its key.
         """
+        # Step 1: wait until the node uses this replica and the old signer has stopped, which makes its state final.
         watch = self._watch
-        self._require_replaced()
+        self._replace_signer()
         if watch.final_state is None:
             self._confirm_end()
         final_state = watch.final_state
-        # Find every reason to give up while the old signer could simply carry on.
+
+        # Step 2: find the starting point, and with it every reason to give up while the old signer could carry on.
         snapshot = latest_snapshot(self._chain.rpc, self._chain.id)
         file, last = self._last_state()
         watch.require_rest(has_later_block=snapshot.latest_block > last.height)
         may_be_restored = file.stat().st_mtime < boot_time()  # This may be a snapshot of a cutover that has finished.
         initial = self._initial_watermark(snapshot, file, last)
 
-        # The queries and prompts have taken time.
+        # Step 3: take the key, unless the old signer has signed again during the queries and prompts.
         self._require_unchanged(final_state)
         signer = watch.signer
         if file == signer.state:
@@ -181,29 +186,23 @@ class Cutover:
 
     # --------------------------------------------------------------------------------------------- the old signer's end
 
-    @contextmanager
-    def _leaving_node_on_failure(self) -> Generator[None]:
-        try:
-            yield
-        except BaseException:
-            if self._watch.signer.kind is SignerKind.TMKMS:
-                stop_dialing(self._home, self._chain.id)
-            raise
-
     def _require_unchanged(self, final_state: bytes | None) -> None:
-        self._require_replaced()
+        self._replace_signer()
         if final_state is None or self._watch.final_state != final_state:
             raise NotYetError(f"{self._watch.signer.state} has changed, so {self._watch.signer.name} has signed again.")
 
-    def _require_replaced(self) -> None:
-        """Raise NotYetError unless no visible process of the old signer can sign, and a node uses this replica."""
+    def _replace_signer(self) -> None:
+        """Put this replica in the old signer's place, as far as that is up to us.
+
+        Raises NotYetError until no visible process of the old signer can sign, and a node uses this replica.
+        """
         self._watch.look()
         signer = self._watch.signer
         signer.require_replaceable()
         if isinstance(signer, LocalNode):
             self._require_node_switched(signer)
         else:
-            self._require_tmkms_replaced()
+            self._replace_tmkms()
 
     def _require_node_switched(self, node: LocalNode) -> None:
         """A connection does not say which node has made it, so it shows only that there is one to sign for."""
@@ -225,7 +224,8 @@ class Cutover:
         if pids:
             raise NotYetError(f"Now stop or restart the node ({name_processes(pids)}), which still signs by itself.")
 
-    def _require_tmkms_replaced(self) -> None:
+    def _replace_tmkms(self) -> None:
+        """Dial the node only while tmkms is stopped, because the node accepts whichever signer connects first."""
         if pids := self._watch.signing_pids:
             stop_dialing(self._home, self._chain.id)  # A supervisor may have restarted tmkms since the last attempt.
             raise NotYetError(

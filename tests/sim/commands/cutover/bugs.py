@@ -33,8 +33,8 @@ def _check_only_once(product):
             real_check(self)
             self.was_replaced = True
 
-    real_check = Cutover._require_replaced
-    product.setattr(Cutover, "_require_replaced", require_replaced)
+    real_check = Cutover._replace_signer
+    product.setattr(Cutover, "_replace_signer", require_replaced)
 
 
 def _skip_last_check(product):

@@ -2,7 +2,6 @@
 
 from cmkms.cluster.elections import Election
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.membership.activation_rules import _GuardSnapshot
 from cmkms.signing.quorum import MajorityQuorum
 from tests.sim.mutations.bug import seeds
@@ -15,17 +14,12 @@ from tests.sim.mutations.simulations import faults
 )
 def activate_before_all_are_bound(product):
     """A guard becomes active as soon as it is bound, without waiting for the others."""
-    waits = _GuardSnapshot.why_waiting
-
-    def for_nobody(look):
-        return "" if look._local_guard.report.phase is GuardPhase.BOUND else waits(look)
 
     def begin(guard, members=(), reported=()):
         guard._arm(members or guard.members)
 
     product.setattr(Guard, "activate", begin)
-    product.setattr(_GuardSnapshot, "step_if_bound", _GuardSnapshot.activation_step)
-    product.setattr(_GuardSnapshot, "why_waiting", for_nobody)
+    product.setattr(_GuardSnapshot, "has_active_member", lambda _guards, _roster_id: True)
 
 
 @seeds("a new leader writes nothing until it has read a majority of guards, including its own", faults("take-over"))
