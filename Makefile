@@ -132,8 +132,9 @@ demo-secrets: $(DEV)
 
 # docs/design/ARCHITECTURE.md#diagnosis
 .PHONY: snapshot
-snapshot: $(RUNTIME)
+snapshot: $(DEV)
 	$(BIN)/python -m tests.support.gallery
+	$(BIN)/python -m tests.sim.scenarios
 
 # tests/sim/campaign/README.md
 .PHONY: sim
