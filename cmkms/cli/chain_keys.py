@@ -63,7 +63,7 @@ def signer_of(state_file: Path, keys: Sequence[LoadedKey]) -> LoadedKey:
     """Return the key that signed a state file, or the first key if the file has no valid signature."""
     for key in keys:
         with suppress(StateFileError):
-            read_home_state(key.files, state_file)
+            read_home_state(key.files, state_file)  # This verifies the signature.
             return key
     return keys[0]
 

@@ -26,7 +26,7 @@ from cmkms.nodes.rpc_observer import PowerReport, RpcObserver, Standstill
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.network import ClockAheadOfChain
 from cmkms.replica.home.key_loading import LoadedKey
-from cmkms.replica.ports import RpcListener
+from cmkms.replica.ports import LATEST_BLOCKS, RpcListener
 
 _PAUSE_SECONDS: Final = 0.1
 """Minimum delay between two rounds of requests."""
@@ -242,13 +242,13 @@ class _PolledNode:
         return self._observer.unreadable
 
     def ask(self, height: int) -> None:
-        """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
-        if height:
-            self._queried_height = height
-            self._query_requested_at = self._clock()
-            self._vote_worker.wake()
-        else:
+        """Query the endpoint for the votes at `height`, or for `LATEST_BLOCKS`."""
+        if height == LATEST_BLOCKS:
             self.poll(Poll.THOROUGH)
+            return
+        self._queried_height = height
+        self._query_requested_at = self._clock()
+        self._vote_worker.wake()
 
     def poll(self, poll: Poll, voted: int = 0) -> None:
         self._last_vote_height = voted

@@ -20,6 +20,7 @@ from cmkms.nodes.request_timing import PAUSES
 from cmkms.nodes.rpc.agreement import combine, combine_blocks, find_contradicted
 from cmkms.nodes.rpc.schedule import Activity, Pace, Poll, RefreshSchedule
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.ports import LATEST_BLOCKS
 from cmkms.replica.rotation.retirement import Retirement
 
 _LINK_SECONDS: Final = 1.0
@@ -136,7 +137,7 @@ class ChainWatch:
             in_use.rpc.poll(poll, activity.height)
         if Poll.STATISTICS in poll and len(keys) > 1:  # A rotation compares the keys' latest blocks.
             for key in keys:
-                key.rpc.ask(0)  # Height 0 asks for the latest blocks.
+                key.rpc.ask(LATEST_BLOCKS)
 
     def _note_stages(self, keys: Sequence[OpenKey]) -> None:
         """Record the stages that the signers have timed, and what any held vote is waiting for."""

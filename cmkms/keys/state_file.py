@@ -177,7 +177,7 @@ def _parse_number(value: object, name: str, source: str) -> int:
 def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -> None:
     """Raise `StateFileError` unless the sign-bytes are a vote or proposal for this chain at the file's HRS."""
     try:
-        parse_sign_bytes(sign_bytes)
+        parse_sign_bytes(sign_bytes)  # Unlike `chain_and_hrs_of`, this rejects a noncanonical encoding.
         signed_chain, signed_hrs = chain_and_hrs_of(sign_bytes)
     except SignBytesError as error:
         _refuse(source, f"its signbytes are not a vote or proposal ({error})")

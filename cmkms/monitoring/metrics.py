@@ -98,13 +98,12 @@ class Metrics:
 
     def begin_at_zero(self, *chains: ChainId) -> None:
         """Initialize all known series to 0, because Prometheus's `increase` misses a series that starts at 1."""
-        kinds = SignKind
         initial: Mapping[Counters | Histograms, Iterable[tuple[str, ...]]] = {
-            self._requests: product(chains, kinds, SignResult),
+            self._requests: product(chains, SignKind, SignResult),
             self._prevented: product(chains, DOUBLE_SIGN_REASONS),
             self._missed_blocks: product(chains, MissCause),
             self._forwarded: product(chains, get_args(ForwardResult)),
-            self._sign_seconds: product(kinds),
+            self._sign_seconds: product(SignKind),
             self._fsync_seconds: product(chains),
             self._quorum_seconds: product(chains),
             self._leader_changes: [()],

@@ -205,7 +205,7 @@ class KeyAssembler:
         answers = self._without_other_master_keys(answers)
 
         agreeing = most_common_answer(answers, lambda part: part.about_key)
-        if not self._do_enough_agree(agreeing, "on the master key"):
+        if not self._check_agreement(agreeing, "on the master key"):
             return None
         agreed = next(iter(agreeing.values()))
         self.holders = agreed.holders
@@ -238,7 +238,7 @@ class KeyAssembler:
             answers, lambda part: (part.image_digest, part.public_env, self._comparable_env(key, part.encrypted_env))
         )
         subject = f"on the release of {self._app_id} (their publications may differ)"
-        if not self._do_enough_agree(same_release, subject):
+        if not self._check_agreement(same_release, subject):
             return None
         dissenting = {url: part for url, part in answers.items() if url not in same_release}
         self._record_wrong(dissenting, "has a different release")
@@ -265,7 +265,7 @@ class KeyAssembler:
             return None
         return key
 
-    def _do_enough_agree(self, agreeing: Mapping[str, Part], about: str) -> bool:
+    def _check_agreement(self, agreeing: Mapping[str, Part], about: str) -> bool:
         """Return True if enough servers agree, and otherwise record the reason."""
         count = count_servers(agreeing)
         if count < self._needed_servers:

@@ -192,7 +192,7 @@ def seal(
     the disk is stolen, revoke access to the secret so that the shares cannot be decrypted.
     """
     harden_process()
-    parse_given("--by", by, parse_secret_source)
+    parse_given("--by", by, parse_secret_source)  # Reject an invalid source before anything changes.
     config = load_config(Flags(home=home), os.environ)
     file = config.home.config_file
     stores = KeyStores(config.home.path, config.key_stores)

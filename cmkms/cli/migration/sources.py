@@ -79,7 +79,7 @@ def find_signers(paths: Iterable[Path]) -> list[ForeignChain]:
     distinct: dict[tuple[Path, str | None], ForeignChain] = {}
     for path in paths:
         _reject_cmkms_home(path)
-        chains = _chains_in_directory(path) if path.is_dir() else _chains_in_file(path)
+        chains = _chains_in_directory(path) if path.is_dir() else (read_config(path) or _chains_in_key_or_state(path))
         if not chains:
             raise OperatorError(
                 f"no chain was found in {path}; {_EXPECTED}. For any other signer, pass the key and state files, with "
@@ -121,7 +121,7 @@ def _chains_in_directory(directory: Path) -> list[ForeignChain]:
         return nodes
     # Look for a configuration in this directory first, and then in its subdirectories.
     for homes in ([directory], sorted(entry for entry in directory.iterdir() if entry.is_dir())):
-        files = _config_files(homes)
+        files = [file for home in homes for pattern in _CONFIG_FILES for file in sorted(home.glob(pattern))]
         if chains := [*read_config(path) for path in files if path.is_file()]:
             return chains
     # A node keeps its P2P key next to the validator key.
@@ -135,14 +135,6 @@ def _chains_in_directory(directory: Path) -> list[ForeignChain]:
             f"{directory} contains several keys and no configuration: {', '.join(keys)}. Specify the key file"
         )
     return loose
-
-
-def _chains_in_file(path: Path) -> list[ForeignChain]:
-    return read_config(path) or _chains_in_key_or_state(path)
-
-
-def _config_files(homes: Iterable[Path]) -> list[Path]:
-    return [file for home in homes for pattern in _CONFIG_FILES for file in sorted(home.glob(pattern))]
 
 
 def read_config(path: Path) -> list[ForeignChain]:

@@ -40,7 +40,7 @@ class Filters(Protocol):
     def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
         """Take note of a request at any HRS, before the guard does anything else with it."""
 
-    def objection(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
+    def screen(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
         """Return an objection to a vote above the watermark, or None to leave the decision to the proof rule."""
 
 

@@ -113,7 +113,7 @@ class GuardVerifier:
         hrs = asked.hrs
         if self._trust.may_have_lost_votes and (recovered := self._recover_from_peers(record, asked)) is not None:
             return recovered
-        if (objection := self._host.filters.objection(record, hrs)) is not None:
+        if (objection := self._host.filters.screen(record, hrs)) is not None:
             return _response_to(objection, hrs.height)
         is_allowed = may_accept(self._trust, record, hrs.height, self._host.node_names)
         if not is_allowed and not self._host.signs_without_proof:

@@ -141,7 +141,7 @@ class Device(SigningStore):
                 return bytes(private_key.sign(sign_bytes, mechanism=Mechanism.EDDSA))
 
         with self._token.session(name) as session:
-            find_private_key(session)
+            find_private_key(session)  # Fail now, rather than at the first vote, if the key is missing.
         return sign
 
     def create(self, name: str, key: WholeKey) -> None:

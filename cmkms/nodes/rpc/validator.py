@@ -179,7 +179,7 @@ class ValidatorReader:
         except RpcError as error:
             return replace(report, incomplete=str(error), is_jail_unknown=True)
         try:
-            is_jailed = self._is_jailed(report, info, block_time)
+            is_jailed = self._track_jailing(report, info, block_time)
         except RpcError as error:
             is_jailed = None
             report = replace(report, incomplete=str(error))
@@ -206,7 +206,7 @@ class ValidatorReader:
             self._params = slashing.read_params(self._node)
             self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
 
-    def _is_jailed(self, report: OnChain, info: slashing.SigningInfo | None, block_time: float) -> bool | None:
+    def _track_jailing(self, report: OnChain, info: slashing.SigningInfo | None, block_time: float) -> bool | None:
         """Return whether the validator is jailed, or None if the chain does not tell.
 
         The end of the jail time only permits an unjail transaction. The validator stays jailed until the staking module

@@ -185,8 +185,8 @@ class VoteFilters:
         if record.custody.is_ours and asked > record.hrs:
             self._host.ask_nodes(asked.height)
 
-    def objection(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
-        """Return why this vote must wait or be skipped, or None if it passes, which also verifies the guard."""
+    def screen(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
+        """Rule on a vote, and return any reason to hold or skip it. A vote that passes also verifies the guard."""
         if self.is_verified:
             return None
         case = self.case(record, asked)
@@ -214,7 +214,7 @@ class VoteFilters:
             return
         case = self.case(record, self.ruling.hrs)
         if case.seconds_waited >= PATIENCE_SECONDS and not case.is_allowed:
-            self.objection(record, case.asked)
+            self.screen(record, case.asked)
 
     # ---------------------------------------------------------------------------------------------------------- queries
 

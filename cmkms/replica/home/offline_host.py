@@ -25,7 +25,7 @@ class NoFilters:
     def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
         """Do nothing; there are no nodes to query."""
 
-    def objection(self, record: GuardRecord, asked: HRS, /) -> None:
+    def screen(self, record: GuardRecord, asked: HRS, /) -> None:
         """Leave every vote to the proof rule."""
 
 

@@ -448,7 +448,7 @@ class OpenKey:
             self.activation.report_waiting(LocalGuardIsNew(self.files.member_id), is_routine=False)
         else:
             # Do this before sending any report, because the next guard to be activated depends on it.
-            self.activation.read_home(guard)
+            self.activation.refresh_announcement(guard)
 
     def _announce_state_file(self) -> None:
         """Announce the signature in the home's state file, so that peers that are still activating start above it."""

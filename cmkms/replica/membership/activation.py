@@ -153,7 +153,7 @@ class Activation:
             self.members = tuple(sorted(member for member, _ in predecessor.founders))
             if not self.members:
                 return self._wait_and_announce(PredecessorInactive())
-        has_changed = self.read_home(guard)
+        has_changed = self.refresh_announcement(guard)
         for _ in range(_MAX_STEPS):
             if self._announcement.refused or self._guards.is_active:
                 break
@@ -202,7 +202,7 @@ class Activation:
         specific = NotActivatedOrJoining(general.chain) if was_set_up_by_hand else general
         return all_of(specific if part is general else part for part in parts) or reason
 
-    def read_home(self, guard: Guard) -> bool:
+    def refresh_announcement(self, guard: Guard) -> bool:
         """Reread the previous signer's state file, and update what we announce. Return True if that has changed.
 
         The announced signature never moves backward, because a file may be missing briefly while it is being replaced.

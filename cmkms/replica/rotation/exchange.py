@@ -115,7 +115,7 @@ class KeyExchange:
         return [report for report in confirmed.values() if _is_missing(keys, report)]
 
     def _keys_to_fetch(self, keys: ValidatorKeys) -> list[KeyReport]:
-        """Return the missing keys and the members' discarded keys that this replica has not loaded.
+        """Return the missing keys and the members' discarded keys that this replica has not loaded, latest first.
 
         One member's report is enough for a discarded key, because such a key is never offered. This matters when a
         cluster grows so much that most of its members are new.
@@ -123,9 +123,10 @@ class KeyExchange:
         discarded = (report for _, report in self.reports(keys) if report.state is KeyState.DISCARDED)
         reports = self.missing_keys(keys)
         reports += [report for report in discarded if report.is_active and _is_missing(keys, report)]
-        # Keep one report per key. Going backward lets the first one win, so that a confirmed report takes precedence.
-        by_key = {report.key_id: report for report in reversed(reports)}
-        return [report for report in by_key.values() if report.key_id not in keys.served]
+        by_key: dict[KeyId, KeyReport] = {}
+        for report in reports:
+            by_key.setdefault(report.key_id, report)  # A confirmed report comes first, and takes precedence.
+        return [report for report in reversed(by_key.values()) if report.key_id not in keys.served]
 
     # ---------------------------------------------------------------------------------------------------- local changes
 

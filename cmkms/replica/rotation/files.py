@@ -52,7 +52,7 @@ def _store_whole_key(
     owner = Owner(config.id, key_id)
     if isinstance(key, KeyInStore):
         location = replace(location, pub_key=key.pub_key.hex())
-        stores.load(location, owner)
+        stores.load(location, owner)  # This checks that the store really has the key.
     else:
         stores.create(location, owner, key)
     return location

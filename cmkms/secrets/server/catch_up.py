@@ -186,14 +186,10 @@ class CatchUp:
         known_by_digest = {log.digest: log for log in (*previous.values(), *self._published.logs.values())}
         logs = dict[str, PublicationLog]()
         for app in digests.keys() & self._apps_to_compare(service):
-            log = known_by_digest.get(digests[app]) or await self._fetch_log(peer, app)
+            log = known_by_digest.get(digests[app]) or (await self._request_inventory(peer, app)).stored
             if log:
                 logs[app] = log
         return _PeerState(inventory, logs)
-
-    async def _fetch_log(self, peer: Operator, app_id: str) -> PublicationLog | None:
-        inventory = await self._request_inventory(peer, app_id)
-        return inventory.stored
 
     async def _request_inventory(self, peer: Operator, app_id: str) -> Inventory:
         request = InventoryRequest.create(app_id, self._key)

@@ -105,7 +105,7 @@ class FileList(SavedPeers):
         return connected if tolerates_failure else self.members
 
     def agrees(self, member: str) -> bool:
-        """Return False if `member` lists different servers. `MasterKey.objection` compares the thresholds."""
+        """Return False if `member` lists different servers. `MasterKey.review` compares the thresholds."""
         return member not in self.reported_lists or self.reported_lists[member].keys() == {*self.members}
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:  # noqa: ARG002
@@ -291,7 +291,7 @@ class MasterKey(Sharing):
         problem_type = KeyRecoverable if is_recoverable else KeyLost
         return problem_type(newest.threshold, tuple(holders_by_epoch[newest.number]))
 
-    def objection(self, plan: DealingPlan) -> Problem | None:
+    def review(self, plan: DealingPlan) -> Problem | None:
         """Return the reason why this server will not take part in a proposed DKG or resharing, or None if it will."""
         if self.sign_of_existing_key and not plan.group_key:
             return self.sign_of_existing_key
@@ -303,7 +303,7 @@ class MasterKey(Sharing):
             return OverrideDiffers(threshold, plan.threshold)
         if self._is_at_epoch_limit(members):
             return ShareLimitReached()
-        return super().objection(plan)
+        return super().review(plan)
 
     def _objection_to_key(self, plan: DealingPlan, known_key: bytes) -> Problem | None:
         """Object to a resharing of a key that this server does not know yet, unless enough servers deal it.

@@ -236,8 +236,8 @@ class DealingPolicy:
 
     # ------------------------------------------------------------------------------------------------------- objections
 
-    def objection(self, plan: DealingPlan) -> Problem | None:
-        """Return the reason this replica will not take part in a session, or None if it will."""
+    def review(self, plan: DealingPlan) -> Problem | None:
+        """Return why this replica will not take part in a session, or else count it toward the rate limit."""
         if problem := self._objection_to_plan(plan):
             return problem
         # Each set of recipients has its own rate limit, and a second one for sessions with outside dealers. A peer

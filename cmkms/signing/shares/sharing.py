@@ -402,7 +402,7 @@ class Sharing(DealingPolicy):
     def _list_changed(self) -> None:
         """Announce the new peer list, and abandon a running session that no longer fits it."""
         self._send_list(self._connected)
-        if self._session is not None and self.under_way and self.objection(self._session.plan):
+        if self._session is not None and self.under_way and self.review(self._session.plan):
             self._abandon(ListChanged())  # Otherwise, a replica that is being removed could delay the change.
 
     def set_threshold(self, threshold: int, why: str) -> None:
@@ -596,7 +596,7 @@ class Sharing(DealingPolicy):
         if session_id in self._finished_sessions:
             self._send(member, SessionRefused(session_id, FINISHED))
             return
-        objection = Verbatim(BUSY) if self.under_way else self.objection(plan)
+        objection = Verbatim(BUSY) if self.under_way else self.review(plan)
         if objection:
             self._send(member, SessionRefused(session_id, str(objection)))
             return
@@ -643,7 +643,7 @@ class Sharing(DealingPolicy):
     def _report_dealing(self, plan: DealingPlan) -> None:
         """Record in the log and the history that this replica has dealt shares, to whom, and at whose request."""
         holders = ", ".join(member.id for member in plan.members)
-        if not self._should_report_dealing(holders, plan.threshold):
+        if not self._count_dealing(holders, plan.threshold):
             return
         requester = f"{self._origin.replica}, {self._origin.reason}"
         threshold = f"{plan.threshold} of {len(plan.members)}"
@@ -653,8 +653,8 @@ class Sharing(DealingPolicy):
             f"{requester}"
         )
 
-    def _should_report_dealing(self, holders: str, threshold: int) -> bool:
-        """Apply a rate limit to the reports, so that a replica that keeps requesting sessions cannot fill the disk."""
+    def _count_dealing(self, holders: str, threshold: int) -> bool:
+        """Return True if this dealing is to be reported. A replica that keeps asking must not fill the disk."""
         now = self._ports.clock()
         if now > self._dealt_at + REPEAT_SECONDS:
             self._dealing_log_limit.resolve()  # After a quiet period, the same session no longer counts as a repeat.

@@ -21,7 +21,7 @@ def test_honest_run_is_safe_and_live(tmp_path, seed, rpc, forgets, size):
 
 def accept_all(product):
     product.setattr(verifier, "may_accept", lambda *_: True)
-    product.setattr(VoteFilters, "objection", lambda *_: None)
+    product.setattr(VoteFilters, "screen", lambda *_: None)
 
 
 def believe_one_guard(product):

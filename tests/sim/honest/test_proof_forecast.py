@@ -154,7 +154,7 @@ def test_confirmation_is_suggested_if_one_guard_refuses_while_the_others_still_w
     life.node.connect("node-0")
     life.cluster.run(2)
     early = life.cluster.process("node-1").open_key
-    early.filters.objection(early.guard.record, HRS(4, 0, Step.PREVOTE))
+    early.filters.screen(early.guard.record, HRS(4, 0, Step.PREVOTE))
     life.cluster.run(2)
     assert not life.ask(prevote(4))
     assert commands(halted(life)) == {f"{CONFIRM} 4"}

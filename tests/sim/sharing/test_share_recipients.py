@@ -282,20 +282,20 @@ def test_session_cannot_omit_listed_host(tmp_path):
     cluster, _ = sharing(tmp_path, "abcde", "abcde", renew=30)
     cluster.have_sign_together(3)
     for _ in range(2):
-        assert cluster.live["b"].objection(plan(cluster, "e", "bcde", "bcde")) == RecipientsLeftOut(("a",))
+        assert cluster.live["b"].review(plan(cluster, "e", "bcde", "bcde")) == RecipientsLeftOut(("a",))
         cluster.kill("a")
     cluster.start("a")
     cluster.run(1)
-    assert cluster.live["b"].objection(plan(cluster, "e", "abcde", "bcd")) is None
+    assert cluster.live["b"].review(plan(cluster, "e", "abcde", "bcd")) is None
 
 
 def test_removed_member_deals_only_if_too_few_remain(tmp_path):
     cluster, _ = sharing(tmp_path, "abcde", "abcde")
     cluster.write_list("abcd", "abcd")
-    assert cluster.live["b"].objection(plan(cluster, "e", "abcd", "acde")) == LeavingDealers()
-    assert cluster.live["b"].objection(plan(cluster, "a", "abcd", "abcd")) is None
+    assert cluster.live["b"].review(plan(cluster, "e", "abcd", "acde")) == LeavingDealers()
+    assert cluster.live["b"].review(plan(cluster, "a", "abcd", "abcd")) is None
     cluster.write_list("abcd", "abc")
-    assert cluster.live["b"].objection(plan(cluster, "d", "abc", "abcd")) is None
+    assert cluster.live["b"].review(plan(cluster, "d", "abc", "abcd")) is None
 
 
 def test_removal_does_not_wait_for_session_with_removed_member(tmp_path):
@@ -311,7 +311,7 @@ def test_replicas_divided_by_liar_converge_again(tmp_path):
     """The liar starts a session with the highest allowed epoch number, and one of the others stores no share."""
     cluster, key = sharing(tmp_path, "abc", "abc")
     far = plan(cluster, "c", "abc", "abc", more=MAX_EPOCH_INCREMENT + 1)
-    assert cluster.live["b"].objection(far) is None
+    assert cluster.live["b"].review(far) is None
     made = run(far, {name: cluster.live[name].current for name in "abc"})
     cluster.live["a"]._store.stage(made["a"].epoch)
     cluster.run(3)
@@ -330,7 +330,7 @@ def test_lagging_replica_needs_two_peers_to_confirm_distant_epoch(tmp_path):
     reported = (StoredEpoch(bytes(32), far.number - 1, staged=False),)
     for names, why in (("a", UnexpectedPlan()), ("ab", None)):
         behind._holdings.peer_epochs |= {name: reported + behind._holdings.peer_epochs[name] for name in names}
-        assert behind.objection(far) == why
+        assert behind.review(far) == why
 
 
 def test_new_shares_are_dated_by_local_clock(tmp_path):

@@ -200,14 +200,12 @@ class TestDealing:
     def test_plan_with_invalid_point_is_refused(self, tmp_path):
         sharing = SharingCluster(tmp_path, "abc").up().live["a"]
         plan = plan_next(bytes(32), 0, sharing.current, 2, "abc", "abc", 2)
-        assert sharing.objection(plan) is None
+        assert sharing.review(plan) is None
         *others, last = plan.dealers
         for key in invalid_points(ED25519, plan.group_key):
-            assert sharing.objection(structs.replace(plan, group_key=key))
+            assert sharing.review(structs.replace(plan, group_key=key))
         for share in invalid_points(ED25519, last.public_share):
-            assert sharing.objection(
-                structs.replace(plan, dealers=(*others, structs.replace(last, public_share=share)))
-            )
+            assert sharing.review(structs.replace(plan, dealers=(*others, structs.replace(last, public_share=share))))
 
 
 class TestSigning:

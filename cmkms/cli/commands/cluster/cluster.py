@@ -143,7 +143,7 @@ def init(
 def _recovery_key(given: str | None, *, shares: bool, has_key_file: bool) -> tuple[str, PrivateKey | None]:
     """Return the `recovery` setting, and the private half if we had to generate it for lack of a backup."""
     if given is not None:
-        parse_given("--recovery", given, parse_recovery_key)
+        parse_given("--recovery", given, parse_recovery_key)  # Reject an invalid key.
         if not shares:
             raise OperatorError("--recovery requires --shares")
         return given, None

@@ -15,7 +15,7 @@ from cmkms.cli.open_chains import require_open
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.config.model import Peer
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
 from cmkms.replica.control.replies import MachinesReply, ServedKey
 from cmkms.replica.control.requests import GetMachines, SetPeers
@@ -114,3 +114,11 @@ def set_peers(replica: ReplicaClient, peer_list: list[str], deadline: Deadline) 
             raise NotYetError("this replica is still loading the new peer list")
 
     deadline.wait_for(require_loaded)
+
+
+def first_of_each_chain[T](by_key: Mapping[KeyId, T]) -> dict[ChainId, T]:
+    """Return the value for each chain's first key, because a command shows only one line for a chain."""
+    by_chain: dict[ChainId, T] = {}
+    for key_id, value in by_key.items():
+        by_chain.setdefault(chain_of(key_id), value)
+    return by_chain

@@ -11,6 +11,7 @@ from cmkms.cli.commands.cluster.members import (
     describe_members,
     describe_removed,
     find_members,
+    first_of_each_chain,
     save_peers,
     was_removed,
     with_current_keys,
@@ -58,9 +59,7 @@ def remove(
 
     cluster, chain_clients = find_members(home, changing=removed)
     _require_removable(home, cluster, removed)
-    # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
-    members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
-    for chain, members in members_by_chain.items():
+    for chain, members in first_of_each_chain(cluster.members).items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
     if own_copies is not None:
         own_copies.require_backup(backed_up=backed_up, yes=yes)

@@ -7,7 +7,13 @@ from typing import Annotated
 import typer
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.commands.cluster.members import describe_cut_off, describe_members, find_members, identities_of
+from cmkms.cli.commands.cluster.members import (
+    describe_cut_off,
+    describe_members,
+    find_members,
+    first_of_each_chain,
+    identities_of,
+)
 from cmkms.cli.commands.cluster.relay_step import wait_for_relays
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
@@ -38,9 +44,7 @@ def renew_guard(
     if not lost:
         _report_nothing_to_renew(name, cluster)
         return
-    # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
-    problem_by_chain = {chain_of(key_id): problem for key_id, problem in reversed(lost.items())}
-    for chain, problem in problem_by_chain.items():
+    for chain, problem in first_of_each_chain(lost).items():
         typer.echo(f"{chain:<12} {printable(problem)}")
     key_clients = [ReplicaClient(home, chain_of(key_id), key_id) for key_id in lost]
     is_local_replica = name == cluster.me

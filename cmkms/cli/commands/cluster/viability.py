@@ -82,13 +82,10 @@ class Viability:
                 return self._will_follow(node.relay_id)
             case Reception.WAITING:
                 # A relay that has a node responds at once, so behind relays this is the node's own port, or a stranger.
-                return self._survey.is_served and not self._is_served_only_by_relays
+                is_served_only_by_relays = bool(self._served) and all(other.relay_id for other in self._served)
+                return self._survey.is_served and not is_served_only_by_relays
             case Reception.CONNECTING | Reception.UNREACHABLE:
                 return False
-
-    @property
-    def _is_served_only_by_relays(self) -> bool:
-        return bool(self._served) and all(node.relay_id for node in self._served)
 
     def _will_follow(self, relay_id: str) -> bool:
         """Return True if enough members are connected to a relay to tell it about the change."""

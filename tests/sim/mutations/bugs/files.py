@@ -166,7 +166,7 @@ def answer_a_repeat_from_a_write_still_pending(product):
 def read_the_state_file_once(product):
     """A state file that appears after startup is ignored."""
     # Disable both checks: neither the activation nor the newly active guard reads the file.
-    product.setattr(Activation, "read_home", lambda _activation, _guard: False)
+    product.setattr(Activation, "refresh_announcement", lambda _activation, _guard: False)
     product.setattr(CatchUp, "raise_guard", lambda *_: None)
 
 

@@ -193,7 +193,7 @@ def test_faulty_filter_can_neither_admit_a_vote_nor_vouch_for_the_guard(kind, is
         height_to_confirm=None,
         follow=lambda *_: accepted,
         prepare=lambda *_: accepted,
-        objection=lambda *_: SimpleNamespace(rule=accepted, is_final=is_final),
+        screen=lambda *_: SimpleNamespace(rule=accepted, is_final=is_final),
     )
     scene = Scene(kind, NO_VOTE, filters=filters)
     assert isinstance(scene.check(), Refused | Blocked)
