@@ -145,14 +145,15 @@ class PeerDispatcher:
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         return self._replica.rollbacks.twin(member, boot)
 
-    def received(self, member: str, message: Message) -> None:
-        """Implement `PeerHandlers.received`. Raises `PeerError` for a message that no honest replica would send."""
+    def received(self, member: str, message: Message) -> None:  # noqa: C901, PLR0912, PLR0915 - a flat table
+        """Pass a message to its handler. Raises `PeerError` for a message that no honest replica would send."""
+        replica = self._replica
         other = self._others.get(member)
         if other is None:
             if isinstance(message, SignedSequence):
                 # The sender is ignoring us, because it is connected to a newer process with our identity. It may be
                 # sending that process's statements, which would prove to us that we are the duplicate.
-                self._replica.sequences.store(member, identity=b"", message=message)
+                replica.sequences.store(member, identity=b"", message=message)
             return
         other.heard = self._clock()
         if isinstance(message, _MEMBERS_ONLY) and not self._others.is_member(other):
@@ -160,12 +161,8 @@ class PeerDispatcher:
                 # The sender may have just joined under a roster that we do not have yet, so make it retry.
                 self._send(member, Forwarded(message.rpc, message.key_id, NotLeader("", 0)))
             return
-        self._route(other, message)
 
-    def _route(self, other: OtherReplica, message: Message) -> None:  # noqa: C901, PLR0912, PLR0915 - a flat table
-        """Pass a message to the component that handles it. The most frequent messages come first."""
-        replica = self._replica
-        member = other.member
+        # The most frequent messages come first.
         match message:
             # Signing
             case Accept() | Peek() | Cosign():
