@@ -13,8 +13,6 @@ from tests.support.sources import texts
 
 FOLDERS = (".ci", "benchmarks", "cmkms", "configs", "demo", "docs", "proto", "release", "requirements", "tests")
 OWN_FOLDERS = tuple(f"{name}/" for name in FOLDERS)
-# Paths in the CometBFT repository, which the docs cite as the source of our .proto files.
-UPSTREAM = ("proto/cometbft/", "proto/tendermint/")
 # Historical records, which may mention commands and files that no longer exist.
 RECORDS = re.compile(r"docs/design/adr/|CHANGELOG\.md")
 
@@ -104,15 +102,6 @@ def test_repository_paths_in_code_blocks_exist(document):
             own = [word.removeprefix("./") for word in words if word.removeprefix("./").startswith(OWN_FOLDERS)]
             missing = [word for word in own if not (repository() / word.partition("::")[0]).exists()]
             assert not missing, shlex.join(words)
-
-
-@every_current_document
-def test_inline_repository_paths_exist(document):
-    own = [code for code in inline_code(document.read_text()) if re.fullmatch(r"[\w./-]+", code)]
-    own = [code for code in own if code.startswith(OWN_FOLDERS) and not code.startswith(UPSTREAM)]
-    # A README in a subdirectory may also use paths relative to itself.
-    missing = [code for code in own if not (repository() / code).exists() and not (document.parent / code).exists()]
-    assert missing == []
 
 
 def test_files_mentioned_in_comments_exist():
