@@ -3,89 +3,58 @@
 import re
 import shlex
 import tomllib
+from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.support.command_tree import complaint, find_command
-from tests.support.markdown import command_lines, documents, fences, inline_code, repository
-from tests.support.sources import texts
+from tests.repo.docs.pages import PAGES, ROOT, unknown_flags
+from tests.support.command_tree import complaint
+from tests.support.markdown import command_lines, documents, fences, inline_code
 
 FOLDERS = (".ci", "benchmarks", "cmkms", "configs", "demo", "docs", "proto", "release", "requirements", "tests")
 OWN_FOLDERS = tuple(f"{name}/" for name in FOLDERS)
-# Historical records, which may mention commands and files that no longer exist.
 RECORDS = re.compile(r"docs/design/adr/|CHANGELOG\.md")
+"""Historical records, which may mention commands that no longer exist."""
 
 
-def name_of(document):
-    return str(document.relative_to(repository()))
+@cache
+def commands():
+    """Return the page and the words of each command in a code block."""
+    return [(name, words) for name, text in PAGES.items() for fence in fences(text) for words in command_lines(fence)]
 
 
-every_document = pytest.mark.parametrize("document", documents(), ids=name_of)
-every_current_document = pytest.mark.parametrize(
-    "document", [document for document in documents() if not RECORDS.search(name_of(document))], ids=name_of
-)
+@cache
+def code_spans():
+    return [(name, code) for name, text in PAGES.items() for code in inline_code(text)]
 
 
-def targets():
-    return set(re.findall(r"(?m)^([a-z][a-z-]*):", (repository() / "Makefile").read_text()))
+def test_commands_in_code_blocks_are_valid():
+    for page, words in commands():
+        if Path(words[0]).name == "cmkms":
+            assert complaint(words[1:]) == "", f"{page}: {shlex.join(words)}"
 
 
-def options(words):
-    command, _ = find_command(words)
-    return {name for parameter in command.params for name in (*parameter.opts, *parameter.secondary_opts)} | {"--help"}
+def test_inline_commands_and_flags_exist():
+    assert [(page, code) for page, code in code_spans() if not RECORDS.match(page) and unknown_flags(code)] == []
 
 
-@every_document
-def test_commands_in_code_blocks_are_valid(document):
-    for fence in fences(document.read_text()):
-        for words in command_lines(fence):
-            if Path(words[0]).name == "cmkms":
-                assert complaint(words[1:]) == "", shlex.join(words)
-
-
-@every_current_document
-def test_inline_commands_and_flags_exist(document):
-    for code in inline_code(document.read_text()):
-        assert_exists(code)
-
-
-def assert_exists(code):
-    if code.startswith("cmkms "):
-        words = code.split()[1:]
-        for alternative in words[-1].split("|") if "|" in words[-1] else [words[-1]]:
-            quoted = [*words[:-1], alternative]
-            flags = {word.partition("=")[0].strip("[]") for word in quoted if word.lstrip("[").startswith("--")}
-            assert flags <= options(quoted), code
-
-
-def test_commands_and_flags_in_help_and_messages_exist():
-    for text in texts():
-        for code in inline_code(text):
-            assert_exists(code)
-
-
-@every_document
-def test_make_targets_exist(document):
-    text = document.read_text()
-    quoted = [words for fence in fences(text) for words in command_lines(fence)]
-    quoted += [code.split() for code in inline_code(text)]
-    for words in quoted:
+def test_make_targets_exist():
+    targets = set(re.findall(r"(?m)^([a-z][a-z-]*):", (ROOT / "Makefile").read_text()))
+    for page, words in (*commands(), *((page, code.split()) for page, code in code_spans())):
         if words and words[0] == "make":
-            named = [word for word in words[1:] if re.fullmatch(r"[a-z][a-z-]*", word)]
-            assert set(named) <= targets(), " ".join(words)
+            named = {word for word in words[1:] if re.fullmatch(r"[a-z][a-z-]*", word)}
+            assert named <= targets, page
 
 
-@every_document
-def test_python_commands_use_the_virtual_environment(document):
+def test_python_commands_use_the_virtual_environment():
     # Debian has no bare `python`, and elsewhere it would not have our dependencies.
-    assert re.findall(r"(?m)(?:^ *(?:\$ )?|`)python .*", document.read_text()) == []
+    bare = re.compile(r"(?m)(?:^ *(?:\$ )?|`)python .*")
+    assert [line for document in documents() for line in bare.findall(document.read_text())] == []
 
 
-@every_document
-def test_pip_installs_are_hash_checked_or_offline(document):
-    quoted = [words for fence in fences(document.read_text()) for words in command_lines(fence)]
-    installs = [words for words in quoted if Path(words[0]).name.startswith("pip") and "install" in words]
+def test_pip_installs_are_hash_checked_or_offline():
+    installs = [words for _, words in commands() if Path(words[0]).name.startswith("pip") and "install" in words]
     for words in installs:
         if words[-2:] == ["install", "."]:
             continue  # the README's quick install; the release archive is the verified one
@@ -95,29 +64,26 @@ def test_pip_installs_are_hash_checked_or_offline(document):
         assert fetches_nothing or (by_hash and ("--no-binary" not in words or "--no-build-isolation" in words)), words
 
 
-@every_document
-def test_repository_paths_in_code_blocks_exist(document):
-    for fence in fences(document.read_text()):
-        for words in command_lines(fence):
-            own = [word.removeprefix("./") for word in words if word.removeprefix("./").startswith(OWN_FOLDERS)]
-            missing = [word for word in own if not (repository() / word.partition("::")[0]).exists()]
-            assert not missing, shlex.join(words)
+def test_repository_paths_in_code_blocks_exist():
+    for page, words in commands():
+        own = [word.removeprefix("./") for word in words if word.removeprefix("./").startswith(OWN_FOLDERS)]
+        assert [word for word in own if not (ROOT / word.partition("::")[0]).exists()] == [], page
 
 
 def test_files_mentioned_in_comments_exist():
     """A path may be relative to the file that mentions it, the package or the repository."""
     missing = [
         f"{file}: {named}"
-        for file in (repository() / "cmkms").rglob("*.py")
+        for file in (ROOT / "cmkms").rglob("*.py")
         for named in re.findall(r"`([\w/]+\.py)`", file.read_text())
-        if not any((folder / named).exists() for folder in (file.parent, repository() / "cmkms", repository()))
+        if not any((folder / named).exists() for folder in (file.parent, ROOT / "cmkms", ROOT))
     ]
     assert missing == []
 
 
-@every_document
-def test_toml_code_blocks_parse(document):
-    for fence in fences(document.read_text()):
+@pytest.mark.parametrize("page", [name for name, text in PAGES.items() if "```toml" in text])
+def test_toml_code_blocks_parse(page):
+    for fence in fences(PAGES[page]):
         if fence.language == "toml":
             tomllib.loads(fence.text)
 

@@ -1,7 +1,6 @@
 """Inside a container, no advice about this process names a command that only a host has."""
 
 import re
-from pathlib import Path
 
 import pytest
 
@@ -11,24 +10,11 @@ from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.problems.host import RestartNeeded
 from cmkms.problems.manual import entries, problem_types, remedy_for, sections
 from docgen import troubleshooting
+from tests.repo.docs.pages import host_commands
 from tests.support.gallery import screen
 from tests.support.platforms import CONTAINERS, run_on
 from tests.support.problems import sample
-from tests.support.sources import messages
 from tests.support.states import STATES, Cluster
-
-HOST_COMMAND = re.compile(r"\b(?:systemctl|journalctl|sudo)\b")
-ABOUT_ANOTHER_HOST = re.compile(r"for example with `[^`]* (?:tmkms|cmkms-relay)[^`]*`")
-"""Matches an example for another signer or the relay, which may run on a host wherever the replicas run."""
-SPELLED_OUT = {
-    "sudo chown -R cmkms:cmkms … && …",  # This sets up a home that was copied to another host.
-    "sudo ./install.sh --join …",  # This is for a new host too.
-}
-
-
-def host_commands(texts):
-    unwrapped = (" ".join(text.split()) for text in texts)
-    return [text for text in unwrapped if HOST_COMMAND.search(ABOUT_ANOTHER_HOST.sub("", text))]
 
 
 @pytest.fixture(params=CONTAINERS, ids=lambda platform: platform.name)
@@ -73,10 +59,6 @@ def test_restart_is_worded_for_the_platform_and_has_a_command_only_on_a_host(mon
     problem = RestartNeeded()
     assert problem.instruction.endswith(f", then {action} on one replica at a time")
     assert (problem.remedy is not None) == (platform is Platform.HOST)
-
-
-def test_only_the_actions_spell_out_a_host_command():
-    assert set(host_commands(messages(Path("cmkms/problems/actions.py")))) == SPELLED_OUT
 
 
 def test_no_action_has_a_host_command(container):

@@ -5,10 +5,9 @@ from functools import cache
 
 import pytest
 
-from tests.support.markdown import FENCE, LINK, anchors, documents, inline_code, links, repository
+from tests.repo.docs.pages import PAGES, ROOT
+from tests.support.markdown import FENCE, LINK, anchors, inline_code, links
 
-ROOT = repository()
-PAGES = sorted({*documents(), *ROOT.glob("tests/**/*.md")})
 ELSEWHERE = re.compile(r"[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 
 PATH = re.compile(r"[\w.][\w./-]*")
@@ -62,7 +61,7 @@ def stale_paths(page):
 
 @pytest.mark.parametrize("check", [broken, stale_paths])
 def test_every_link_and_path_resolves(check):
-    assert [f"{page.relative_to(ROOT)}: {name}" for page in PAGES for name in check(page)] == []
+    assert [f"{page}: {name}" for page in PAGES for name in check(ROOT / page)] == []
 
 
 def test_checker_detects_missing_file_and_heading(tmp_path):
@@ -74,7 +73,7 @@ def test_checker_detects_missing_file_and_heading(tmp_path):
 @pytest.mark.parametrize(
     ("text", "stale"),
     [
-        ("`tests/repo/`, `tests/gone/`, `gone.py` and `homes/kms-0`", ["tests/gone/", "gone.py"]),
+        ("`tests/repo/`, `cmkms/gone/`, `gone.py` and `homes/kms-0`", ["cmkms/gone/", "gone.py"]),
         ("Paths are relative to `cmkms/`.\n\n`core/key.py` and `core/gone.py`", ["core/gone.py"]),
         ("| Tests in `tests/` |\n|---|\n| `process/faults/`, `faults/` |", ["faults/"]),
         ("`cmkms/core/key.py` and `share.py`\n\n`key.py`", ["key.py"]),

@@ -56,12 +56,15 @@ RECIPES = {
 }
 
 
-def ignored_failure(block):
-    """Return how a block would carry on after a failure, if at all. Bash parses the block, but does not run it."""
-    definition = f"recipe() {{\n{block}\n}}\ndeclare -f recipe"
-    parsed = subprocess.run(["bash", "-c", definition], capture_output=True, text=True, check=True).stdout
-    # Bash prints one command per line, and ends all but the last with `;`.
-    body = "\n".join(parsed.splitlines()[2:-1]).strip()
+def as_bash_prints(*blocks):
+    """Have Bash parse blocks without running them. It prints a command per line, and ends all but the last with `;`."""
+    script = 'for block; do eval "recipe() {\n$block\n}" || exit; declare -f recipe; printf "\\0"; done'
+    printed = subprocess.check_output(["bash", "-c", script, "bash", *blocks], text=True)
+    return ["\n".join(function.splitlines()[2:-1]).strip() for function in printed.split("\0")[:-1]]
+
+
+def ignored_failure(body):
+    """Return how a block from `as_bash_prints` would carry on after a failure, if at all."""
     code = re.sub(r"(?s)<< ?'END'.*?\nEND\n|'[^']*'|\"[^\"]*\"", "TEXT", body)
     if code.startswith(STRICT):
         if not code.endswith(")"):
@@ -77,9 +80,9 @@ def ignored_failure(block):
     return None
 
 
-@pytest.mark.parametrize("name", [name for name, block in RECIPES.items() if WATCHDOG not in block])
-def test_recipe_stops_at_its_first_failure(name):
-    assert ignored_failure(RECIPES[name]) is None, RECIPES[name]
+def test_every_recipe_stops_at_its_first_failure():
+    for name, body in zip(RECIPES, as_bash_prints(*RECIPES.values()), strict=True):
+        assert WATCHDOG in body or ignored_failure(body) is None, f"{name}:\n{RECIPES[name]}"
 
 
 @pytest.mark.parametrize(
@@ -96,7 +99,7 @@ def test_recipe_stops_at_its_first_failure(name):
     ],
 )
 def test_checker_rejects_a_block_that_carries_on(block):
-    assert ignored_failure(block)
+    assert ignored_failure(*as_bash_prints(block))
 
 
 @pytest.mark.parametrize("script", [path for path in SHIPPED if path.suffix == ".sh"], ids=name_of)

@@ -1,7 +1,7 @@
 """Check the repository paths that are mentioned outside Markdown: in deployment files, scripts, code and tests."""
 
 import re
-from pathlib import Path
+from functools import cache
 
 import pytest
 
@@ -14,13 +14,16 @@ REFERENCE = re.compile(
 )
 
 
+@cache
+def exists(path: str, anchor: str | None) -> bool:
+    target = repository() / path
+    return target.exists() and (not anchor or anchor in anchors(target.read_text()))
+
+
 def stale(text: str) -> list[str]:
     """Return the paths and anchors in a text that do not exist."""
-
-    def exists(target: Path, anchor: str | None) -> bool:
-        return target.exists() and (not anchor or anchor in anchors(target.read_text()))
-
-    return [found[0] for found in REFERENCE.finditer(text) if not exists(repository() / found[1], found[2])]
+    text = "\n".join(line for line in text.splitlines() if "/" in line)  # The pattern is slow.
+    return [found[0] for found in REFERENCE.finditer(text) if not exists(found[1], found[2])]
 
 
 @pytest.mark.parametrize("pattern", ["*", *(f"{name}/**/*" for name in (".ci", ".github", *DIRECTORIES))])

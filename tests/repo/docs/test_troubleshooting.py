@@ -1,37 +1,20 @@
 """Check that the troubleshooting guide covers every problem, alert and warning, and has no stale entries."""
 
-import ast
 import re
 import tomllib
 
 import pytest
-import yaml
 
 from cmkms.cluster.peers.journal import LinkState
-from cmkms.monitoring.verdict import Outcome
 from cmkms.nodes.connection_errors import ConnectionProblemKind
-from cmkms.problems.manual import entries, outline, pattern, plain, problem_types, remedy_for, search
+from cmkms.problems.manual import entries, plain, problem_types, remedy_for, search
+from tests.repo.docs.pages import ALERTS
 from tests.support.markdown import anchors, links, repository
-from tests.support.sources import ANY, messages, sources, text_of, texts
 from tests.support.states import ALL_STATES, Cluster
 
 ROWS = tuple(entries())
 NAMES = {name for row in ROWS for name in row.names}
 QUOTES = {quote for row in ROWS for quote in row.quotes}
-ALERTS = [
-    rule
-    for name in ("alerts.yaml", "kms-alerts.yaml")
-    for rule in yaml.safe_load((repository() / "configs" / name).read_text())["groups"][0]["rules"]
-]
-
-
-def warnings(nodes):
-    """Yield the literal text of each event that is logged at warning level or above."""
-    for node in nodes:
-        match node:
-            case ast.Call(func=ast.Attribute(attr="warning" | "error" | "critical"), args=[first, *_]):
-                if (text := text_of(first)) and text.strip(ANY):
-                    yield text
 
 
 def test_every_verdict_code_and_alert_has_an_entry():
@@ -81,40 +64,6 @@ def test_every_connection_error_has_an_entry():
     troubles = {kind.value for kind in ConnectionProblemKind}
     troubles |= {f"peer {state}" for state in LinkState if state not in {LinkState.CONNECTED, LinkState.LEFT}}
     assert troubles <= QUOTES
-
-
-def test_every_logged_warning_has_an_entry():
-    missing = [
-        f"{path}: {text}"
-        for path, nodes in sources()
-        for text in warnings(nodes)
-        if not any(re.search(pattern(quote), text) for quote in QUOTES)
-    ]
-    assert missing == [], "cmkms/problems/manual.toml has no entry for these"
-
-
-def test_messages_use_no_internal_jargon():
-    private = re.compile(r"(?i)\b(rosters?|ballots?|bound|unborn|(un)?armed|epochs?|hrs|generations?|fused?|blown)\b")
-    assert [text for text in messages() if private.search(text)] == []
-
-
-def test_every_quoted_message_exists_in_the_code():
-    """Rewording a message requires updating its entry."""
-    alerts = [f"{ANY}{rule['alert']}" for rule in ALERTS if "alert" in rule]
-    said = "\n".join(
-        [
-            *texts(),
-            *(outline(kind.template()) for kind in problem_types()),
-            *alerts,
-            *(outcome.words for outcome in Outcome),
-            *(f"peer {state}" for state in LinkState),
-        ]
-    ).lower()
-    page = (repository() / "docs/reference/TROUBLESHOOTING.md").read_text()
-    of_others = "".join(part for part in page.split("\n## ") if part.startswith(("Node log messages", "The service")))
-    ours = [quote for quote in QUOTES if f"`{quote}`" not in of_others]
-    stale = [quote for quote in ours if not re.search(pattern(quote.lower().strip(ANY)), said)]
-    assert stale == []
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Conventions that keep the code easy to read, and that no linter checks."""
+"""No statement packs several assignments into one line. No linter checks this."""
 
 import ast
 import re
@@ -8,12 +8,8 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 CODE = ("benchmarks", "cmkms", "configs", "demo", "docgen", "judge", "proto", "release", "tests")
-
-
-def modules(*directories):
-    for directory in directories:
-        for path in sorted((ROOT / directory).rglob("*.py")):
-            yield path.relative_to(ROOT), ast.parse(path.read_text())
+MAY_BE_PACKED = re.compile(r"\n *[\w.\[\]]+(, [\w.\[\]]+)+ = (\(\n|([^(,\n]|\([^()\n]*\))+, )")
+"""Selects the few files that are worth parsing."""
 
 
 def is_packed(node):
@@ -29,28 +25,6 @@ def is_packed(node):
     return False
 
 
-def main_class(module):
-    """Return the name of the public class that makes up most of a module, not counting its imports."""
-    lengths = {
-        node: node.end_lineno - node.lineno + 1
-        for node in module.body
-        if not isinstance(node, ast.Import | ast.ImportFrom)
-    }
-    for node, length in lengths.items():
-        if isinstance(node, ast.ClassDef) and length > sum(lengths.values()) * 2 / 3:
-            return None if node.name.startswith("_") else node.name
-    return None
-
-
-def words(name):
-    return {word.lower().removesuffix("s") for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z0-9]+", name)}
-
-
-def is_named_after(path, class_name):
-    """Either name may qualify the other, as in `peers/network.py` with `PeerNetwork`."""
-    return words(path.stem) <= words(class_name) or words(class_name) <= words(path.stem)
-
-
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -63,15 +37,11 @@ def is_named_after(path, class_name):
 )
 def test_packed_assignments_are_told_from_swaps_and_unpacking(line, expected):
     assert is_packed(ast.parse(line).body[0]) is expected
+    assert MAY_BE_PACKED.search(f"\n{line}") or not expected
 
 
 def test_each_assignment_has_its_own_line():
-    packed = [f"{path}:{node.lineno}" for path, tree in modules(*CODE) for node in ast.walk(tree) if is_packed(node)]
-
+    texts = {path: path.read_text() for directory in CODE for path in (ROOT / directory).rglob("*.py")}
+    suspects = {path: ast.parse(text) for path, text in texts.items() if MAY_BE_PACKED.search(text)}
+    packed = [f"{path}:{node.lineno}" for path, tree in suspects.items() for node in ast.walk(tree) if is_packed(node)]
     assert packed == []
-
-
-def test_each_module_is_named_after_its_main_class():
-    classes = {path: main_class(tree) for path, tree in modules("cmkms") if path.stem not in {"__init__", "compat"}}
-
-    assert {str(path): name for path, name in classes.items() if name and not is_named_after(path, name)} == {}

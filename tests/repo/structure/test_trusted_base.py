@@ -43,9 +43,12 @@ def supplies_input(node):
 
 def suppliers():
     """Yield the file and the line of every such input outside the core. The filters cannot reach a guard."""
+    called = "|".join({*INPUTS, *GUARD_UPDATES, *COMMON_UPDATES, r"GuardFile\.create"})
+    mention = re.compile(rf"NEVER_SIGNED|\b({called})\(")  # Parsing every file would take seconds.
     files = (path.relative_to(PACKAGE).as_posix() for path in PACKAGE.rglob("*.py"))
     for file in files:
-        if not file.startswith(("core/", "replica/filters/", "config/", "secrets/")):
+        is_outside = not file.startswith(("core/", "replica/filters/", "config/", "secrets/"))
+        if is_outside and mention.search((PACKAGE / file).read_text()):
             yield from ((file, node.lineno) for node in ast.walk(parse(file)) if supplies_input(node))
 
 

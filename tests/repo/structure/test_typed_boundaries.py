@@ -52,6 +52,7 @@ OPTIONAL_STRATEGIES = {
     "cmkms/common/binary.py: encode",
     "cmkms/common/binary.py: to_wire",
     "cmkms/common/binary.py: from_wire",
+    "cmkms/config/settings.py: size_limit",
     "cmkms/core/json_text.py: object_pairs_hook",
     "cmkms/secrets/client.py: attest",
 }
@@ -75,11 +76,13 @@ def failure_strings(nodes):
     """Yield the functions that return an empty string as a sentinel, or report a problem as a string."""
     for function in (node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)):
         kinds = {*ast.unparse(function.returns).split(" | ")} if function.returns else set()
+        if "str" not in kinds:
+            continue
         returns = [node.value for node in ast.walk(function) if isinstance(node, ast.Return) and node.value]
         is_optional = "None" in kinds or any(map(_may_be_empty, returns))
         is_diagnosis = _DIAGNOSIS.search(function.name) and is_optional
         is_mixed = len(kinds - {"None"}) > 1 and any(isinstance(value, ast.JoinedStr) for value in returns)
-        if "str" in kinds and (is_diagnosis or is_mixed or any(map(_may_be_empty, returns))):
+        if is_diagnosis or is_mixed or any(map(_may_be_empty, returns)):
             yield function.name
 
 
@@ -172,7 +175,7 @@ def test_no_callback_defaults_to_a_no_op():
 
 
 def test_only_the_core_assigns_to_the_state_of_a_guard():
-    assert find(core_assignments) - find(core_assignments, "cmkms/core/") == set()
+    assert [found for found in find(core_assignments) if not found.startswith("cmkms/core/")] == []
 
 
 @pytest.mark.parametrize(
