@@ -24,6 +24,7 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, Unavailabl
 from cmkms.core.json_text import read_json_as
 from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.events import ConnectionPhase
+from cmkms.monitoring.verdict import Severity
 from cmkms.nodes.relay.config import RelayConfig, load_relay_config
 from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
@@ -93,14 +94,14 @@ def diagnose_relay(home: Home) -> Iterator[Finding]:
     try:
         config = _load_config(home)
     except ConfigError as error:
-        yield Finding("bad", "config", str(error))
+        yield Finding(Severity.ERROR, "config", str(error))
     else:
-        yield Finding("good", "config", f"{home.config_file} is valid; replicas connect to {config.listen}")
+        yield Finding(Severity.GOOD, "config", f"{home.config_file} is valid; replicas connect to {config.listen}")
         yield _diagnose_node_rpc(config.node_rpc)
     try:
         status, _ = _fetch(home)
     except CmkmsError as error:
-        yield Finding("bad", "relay", str(error))
+        yield Finding(Severity.ERROR, "relay", str(error))
     else:
         yield from _diagnose_running(status)
 
@@ -109,34 +110,36 @@ def _diagnose_node_rpc(url: str) -> Finding:
     try:
         snapshot = ChainSnapshot(url)
     except RpcError as error:
-        return Finding("doubt", "node_rpc", f"{error}; until it responds, the replicas see no blocks through the relay")
-    return Finding("good", "node_rpc", f"{snapshot.network}, at height {snapshot.latest_block}")
+        return Finding(
+            Severity.WARNING, "node_rpc", f"{error}; until it responds, the replicas see no blocks through the relay"
+        )
+    return Finding(Severity.GOOD, "node_rpc", f"{snapshot.network}, at height {snapshot.latest_block}")
 
 
 def _diagnose_running(status: _RelayStatus) -> Iterator[Finding]:
     node = status.node
     if node.is_connected:
-        yield Finding("good", "node", f"connected at {node.address}")
+        yield Finding(Severity.GOOD, "node", f"connected at {node.address}")
     else:
         reason = node.detail or "no request yet"
         advice = "check that the node is running, and that this is its priv_validator_laddr"
-        yield Finding("bad", "node", f"not connected at {node.address} ({reason}); {advice}")
+        yield Finding(Severity.ERROR, "node", f"not connected at {node.address} ({reason}); {advice}")
 
     has_replica = any(replica.connected for replica in status.replicas)
     for replica in status.replicas:
         about = f"replica {replica.id}"
         if replica.connected:
-            yield Finding("good", about, "connected, and asked first" if replica.answers else "connected")
+            yield Finding(Severity.GOOD, about, "connected, and asked first" if replica.answers else "connected")
         else:
             advice = "check that it is running, its validator_addr, and the firewall"
-            yield Finding("doubt" if has_replica else "bad", about, f"not connected; {advice}")
+            yield Finding(Severity.WARNING if has_replica else Severity.ERROR, about, f"not connected; {advice}")
 
     if status.config_error is not None:
-        yield Finding("doubt", "relay", f"keeps its previous settings: {status.config_error}")
+        yield Finding(Severity.WARNING, "relay", f"keeps its previous settings: {status.config_error}")
     if status.version == __version__:
-        yield Finding("good", "relay", f"runs cmkms {status.version}")
+        yield Finding(Severity.GOOD, "relay", f"runs cmkms {status.version}")
     else:
-        yield Finding("doubt", "relay", f"runs cmkms {status.version}, but this command is from {__version__}")
+        yield Finding(Severity.WARNING, "relay", f"runs cmkms {status.version}, but this command is from {__version__}")
 
 
 def _load_config(home: Home) -> RelayConfig:

@@ -18,6 +18,7 @@ from cmkms.diagnosis.views.tables import ChainRow, Priority, chain_details, chai
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.monitoring.times import duration, to_minute, to_second, unix
+from cmkms.monitoring.verdict import Severity
 
 COLORS: Final = {"good": "green", "doubt": "yellow", "soft": "yellow", "bad": "red"}
 _UNBREAKABLE: Final = re.compile(r"`[^`]*`|\d (?:ms|s|min|h|d)\b")
@@ -126,7 +127,7 @@ def _chain_lines(status: NodeStatus) -> Iterator[_Line]:
     header, *texts = aligned(("chain", "state", "last signed", "nodes", "missed"), map(_chain_cells, rows))
     yield _Line(header)
     for index, (text, row) in enumerate(zip(texts, rows, strict=True)):
-        tone = "" if row.tone == "good" else row.tone
+        tone = "" if row.tone == Severity.GOOD else row.tone
         priority = Priority.ESSENTIAL if index < _MIN_CHAINS else Priority.LOW
         yield _Line(text, tone, priority)
     yield _Line()

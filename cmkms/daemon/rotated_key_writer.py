@@ -18,6 +18,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import KEYS
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.keys import KeyNotStored
 from cmkms.replica.home.key_loading import LoadedKey
@@ -134,7 +135,7 @@ class RotatedKeyWriter:
             self._failures.pop(key_id, None)
             if self.stored.get(key_id) != entry_before:
                 self._log.info(event, chain=key_id)
-                self._history.note("note", f"{chain_of(key_id)}: {event}", KEYS)
+                self._history.note(Severity.NOTE, f"{chain_of(key_id)}: {event}", KEYS)
             self._config.reload_wanted.set()
         finally:
             del self._writes[key_id]

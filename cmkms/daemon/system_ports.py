@@ -23,6 +23,7 @@ from cmkms.daemon.rpc_polling import PolledNodes
 from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import KEYS
 from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.verdict import Severity
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import Environment, KeyHome, NetworkSetup, NodeView, Ports
 from cmkms.replica.rotation.files import retired_addresses
@@ -86,7 +87,7 @@ class ProcessSupervisor:
         self._lifecycle.restart()
 
     def note(self, text: str) -> None:
-        self._history.note("note", text, KEYS)
+        self._history.note(Severity.NOTE, text, KEYS)
 
 
 def system_ports(  # noqa: PLR0913 - one argument per collaborator

@@ -15,6 +15,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import LOCAL, reports_of
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems import Problem
 from cmkms.problems.actions import current_platform
 from cmkms.problems.host import DiskFull, DiskUnwritable
@@ -59,7 +60,7 @@ class HistoryWriter:
             await asyncio.to_thread(history.load)
             # Every verdict needs the manual, and an upgrade may remove this package's files while the replica runs.
             await asyncio.to_thread(sections, current_platform())
-            history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
+            history.note(Severity.NOTE, f"{self._replica.others.me} started (cmkms {__version__})")
         while True:
             await paced(self.sample(time.monotonic()))
             disk_full, error = await asyncio.to_thread(self._write)
@@ -106,7 +107,7 @@ class HistoryWriter:
             self._confirmations[key_id] = confirmed
             is_local = confirmed.replica == self._replica.others.me
             text = f"an operator on {confirmed.replica} confirmed height {confirmed.height} of {key_id} as unsigned"
-            self._history.note("doubt", text, LOCAL if is_local else reports_of(confirmed.replica))
+            self._history.note(Severity.WARNING, text, LOCAL if is_local else reports_of(confirmed.replica))
 
     def _follow_maintenance(self) -> None:
         """Adopt the peers' maintenance windows, and mark the heights that fall within the current one."""
@@ -119,7 +120,7 @@ class HistoryWriter:
 
     def finish(self) -> None:
         self._note_confirmations()
-        self._history.note("note", f"{self._replica.others.me} stopped")
+        self._history.note(Severity.NOTE, f"{self._replica.others.me} stopped")
         with contextlib.suppress(OSError):
             self._history.write()
 

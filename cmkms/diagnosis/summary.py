@@ -9,11 +9,11 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.chain_status import ChainStatus, InclusionState
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import group_by_message, name_some, summarize_problems
-from cmkms.monitoring.verdict import Outcome, Tone, Verdict
+from cmkms.monitoring.verdict import Outcome, Severity, Verdict
 
 NO_CHAINS: Final = "no chains are configured"
 
-_TONES: Final[tuple[Tone, ...]] = ("bad", "doubt", "good")
+_SEVERITIES: Final = (Severity.ERROR, Severity.WARNING, Severity.GOOD)
 _OVERRIDING: Final = frozenset({Outcome.DANGER, Outcome.MISSING_BLOCKS, Outcome.NOT_SIGNING, Outcome.UNCONFIRMED})
 """Outcomes that lead the headline even if other chains can sign."""
 
@@ -41,7 +41,7 @@ def _listing_order(chain: ChainStatus) -> tuple[int, ...]:
     # A tombstoned validator's other signer is still a danger to the other chains.
     outcome = Outcome.DANGER if verdict.is_danger else verdict.outcome
     problem_rank = 0 if verdict.reasons else 1
-    return [*Outcome].index(outcome), _TONES.index(verdict.tone), problem_rank, chain.spare
+    return [*Outcome].index(outcome), _SEVERITIES.index(verdict.tone), problem_rank, chain.spare
 
 
 def one_line_each(chains: Iterable[ChainStatus]) -> list[str]:
@@ -84,7 +84,7 @@ def _with_joint_headline(worst: Summary, ranked: Sequence[ChainStatus]) -> Summa
         outcome=leading.outcome,
         extent=extent,
         count=f"{preposition} {len(with_same_outcome)} of {len(ranked)} chains",
-        tone=min((verdict.tone for verdict in verdicts), key=_TONES.index),
+        tone=min((verdict.tone for verdict in verdicts), key=_SEVERITIES.index),
         since=max(verdict.since for verdict in with_same_outcome) if leading is verdicts[0] else "",
         evidence=_evidence(signing),
     )

@@ -21,7 +21,7 @@ from cmkms.monitoring.chain_status import (
 from cmkms.monitoring.miss_causes import MissCause, code_of
 from cmkms.monitoring.status import NodeStatus, ProblemStatus
 from cmkms.monitoring.summaries import group_by_text, name_some
-from cmkms.monitoring.verdict import Outcome, Verdict
+from cmkms.monitoring.verdict import Outcome, Severity, Verdict
 from cmkms.problems import Problem, text_of
 from cmkms.problems.inclusion import (
     AwaitsVote,
@@ -196,9 +196,9 @@ def _absent_votes(case: Case) -> Verdict | None:
     tip = chain.on_chain.height if chain.on_chain else 0
     if case.is_chain_unseen and chain.signed_at and chain.signed_height > tip + 1:
         extent = "although they are being signed"
-        return Verdict(Outcome.UNCONFIRMED, extent=extent, tone="doubt", is_voting_unseen=True)
+        return Verdict(Outcome.UNCONFIRMED, extent=extent, tone=Severity.WARNING, is_voting_unseen=True)
     if case.is_unconfirmed:
-        return Verdict(Outcome.UNCONFIRMED, extent="although the replicas can sign", tone="doubt")
+        return Verdict(Outcome.UNCONFIRMED, extent="although the replicas can sign", tone=Severity.WARNING)
     return None
 
 
@@ -212,7 +212,7 @@ def _signing(case: Case, main_code: str) -> Verdict:
     return Verdict(
         Outcome.CAN_SIGN,
         extent=case.chain.prospects,
-        tone="good" if is_green else "doubt",
+        tone=Severity.GOOD if is_green else Severity.WARNING,
         evidence=""
         if inclusion.state == InclusionState.NOT_DUE
         else inclusion.text,  # If no vote is due, a problem says why.

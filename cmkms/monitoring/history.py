@@ -30,7 +30,6 @@ from cmkms.monitoring.history_log import (
     REQUESTS,
     HistoryEntry,
     HistoryLog,
-    Kind,
     Topic,
     WriteBudget,
     connection_to,
@@ -43,6 +42,7 @@ from cmkms.monitoring.status import NodeStatus, PeerStatus, describe_guard
 from cmkms.monitoring.summaries import mask_chain_id, mask_variable_parts, name_some
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
+from cmkms.monitoring.verdict import Severity
 
 _SHOWN_ENTRIES: Final = 12
 """Entries shown on the status page."""
@@ -55,7 +55,7 @@ _MAX_CHARS: Final = 1000
 MAX_FILE_BYTES: Final = MAX_ENTRIES * (6 * _MAX_CHARS + 256)
 """A size that no text can make the file exceed, since JSON needs at most six bytes per character."""
 
-_KINDS: Final[dict[str, Kind]] = {GuardState.ACTIVE: "good", GuardState.ACTIVATING: "note"}
+_SEVERITIES: Final[dict[str, Severity]] = {GuardState.ACTIVE: Severity.GOOD, GuardState.ACTIVATING: Severity.NOTE}
 """The severity of an entry about a guard's new state. Any other state is a warning."""
 
 MAINTENANCE_SECONDS: Final = 24 * 3600
@@ -104,7 +104,7 @@ class _MergedEntry(Struct):
 class _RequestText(NamedTuple):
     """The severity and the parts of an entry about a request, as `History._note_chain` takes them."""
 
-    kind: Kind
+    kind: Severity
     prefix: str
     subject: str
     suffix: str = ""
@@ -136,7 +136,7 @@ class History:
         self._clock = clock
         self._previous_status: NodeStatus | None = None
         self._repeat_filters = defaultdict[tuple[Topic, str], RepeatFilter](RepeatFilter)
-        self._merged = defaultdict[Topic, dict[tuple[Kind, str, str], _MergedEntry]](dict)
+        self._merged = defaultdict[Topic, dict[tuple[Severity, str, str], _MergedEntry]](dict)
         self._log = HistoryLog()
         self._misses: dict[str, _Misses] = {}
         self._slow_disks: set[str] = set()
@@ -170,7 +170,7 @@ class History:
     def latest(self) -> tuple[HistoryEntry, ...]:
         return self._log.latest(_SHOWN_ENTRIES, rfc3339(self._clock() - _SHOWN_SECONDS))
 
-    def note(self, kind: Kind, text: str, topic: Topic = LOCAL) -> None:
+    def note(self, kind: Severity, text: str, topic: Topic = LOCAL) -> None:
         """Add an entry. An event that a peer can cause needs a topic other than the default."""
         self._add(HistoryEntry(rfc3339(self._clock()), kind, text[:_MAX_CHARS], topic=topic))
 
@@ -186,7 +186,7 @@ class History:
         return is_kept
 
     def _note_chain(
-        self, topic: Topic, chain_id: str, kind: Kind, prefix: str, suffix: str = "", *, subject: str = ""
+        self, topic: Topic, chain_id: str, kind: Severity, prefix: str, suffix: str = "", *, subject: str = ""
     ) -> _MergedEntry:
         """Add an entry about one chain, or merge the chain into a recent entry for the same event, and return it.
 
@@ -237,7 +237,7 @@ class History:
             return
         self._announced = window
         ends = f"until {to_minute(rfc3339(window.until))} UTC" if seconds > 0 else "ended"
-        self._add(HistoryEntry(rfc3339(announced_at), "note", f"Maintenance {ends}", window.until, topic))
+        self._add(HistoryEntry(rfc3339(announced_at), Severity.NOTE, f"Maintenance {ends}", window.until, topic))
 
     @property
     def maintained_until(self) -> str:
@@ -261,10 +261,14 @@ class History:
             topic = self._topic_of(member, LOCAL)
             if seconds >= SLOW_SYNC_SECONDS and member not in self._slow_disks:
                 self._slow_disks.add(member)
-                self.note("doubt", f"The disk on {member} is slow: writes take {short_duration(seconds)}", topic)
+                self.note(
+                    Severity.WARNING, f"The disk on {member} is slow: writes take {short_duration(seconds)}", topic
+                )
             elif seconds < SLOW_SYNC_SECONDS / 2 and member in self._slow_disks:
                 self._slow_disks.remove(member)
-                self.note("good", f"The disk on {member} has recovered: writes take {short_duration(seconds)}", topic)
+                self.note(
+                    Severity.GOOD, f"The disk on {member} has recovered: writes take {short_duration(seconds)}", topic
+                )
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
         """Record the differences from the previous status. `disks` is as for `check_disks`."""
@@ -292,9 +296,9 @@ class History:
             return
         self._jails[name] = chain.jail
         if chain.jail:
-            self._note_chain(LOCAL, name, "bad", f"{chain.jail.upper()} on ", f": {chain.notice}")
+            self._note_chain(LOCAL, name, Severity.ERROR, f"{chain.jail.upper()} on ", f": {chain.notice}")
         else:
-            self._note_chain(LOCAL, name, "good", "Unjailed on ")
+            self._note_chain(LOCAL, name, Severity.GOOD, "Unjailed on ")
 
     def _check_outage(self, chain: ChainStatus) -> None:
         """Add an entry when a signing outage persists for several checks, and when it ends."""
@@ -304,9 +308,9 @@ class History:
         is_outage = not chain.can_sign
         checks = checks_before + 1 if is_outage else 0
         if checks == _UNABLE_CHECKS:
-            self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.verdict.explanation}")
+            self._note_chain(HEALTH, name, Severity.ERROR, "Cannot sign for ", f": {chain.verdict.explanation}")
         elif was_recorded and not is_outage:
-            self._note_chain(HEALTH, name, "good", "Signing resumed for ")
+            self._note_chain(HEALTH, name, Severity.GOOD, "Signing resumed for ")
         self._failed_checks[name] = checks
 
     def _check_node(self, chain: ChainStatus, *, has_node: bool) -> None:
@@ -318,9 +322,9 @@ class History:
         lacks_node = chain.can_sign and not has_node
         checks = checks_before + 1 if lacks_node else 0
         if checks == _NO_NODE_CHECKS:
-            self._note_chain(HEALTH, name, "doubt", "No node is connected, so nothing is being signed for ")
+            self._note_chain(HEALTH, name, Severity.WARNING, "No node is connected, so nothing is being signed for ")
         elif was_recorded and has_node:
-            self._note_chain(HEALTH, name, "good", "A node is connected for ")
+            self._note_chain(HEALTH, name, Severity.GOOD, "A node is connected for ")
         self._checks_without_node[name] = checks
 
     def _compare_chains(self, before: NodeStatus, after: NodeStatus) -> None:
@@ -341,7 +345,7 @@ class History:
                 continue
             reason = f": {guard.reason}" if guard.reason else ""
             state = describe_guard(guard.state)
-            kind = _KINDS.get(guard.state, "doubt")
+            kind = _SEVERITIES.get(guard.state, Severity.WARNING)
             # A peer cannot disable the local guard, but its membership changes cause the other states.
             is_disabled = guard.state == GuardState.DISABLED
             topic = self._topic_of(after.id, if_local=LOCAL if is_disabled else MEMBERSHIP)
@@ -353,20 +357,20 @@ class History:
         if before.jail or after.jail:
             pass  # `_check_jail` records these.
         elif after.notice and not before.notice:
-            self._note_chain(HEALTH, name, "doubt", "", f": {after.notice}")
+            self._note_chain(HEALTH, name, Severity.WARNING, "", f": {after.notice}")
         elif before.notice and not after.notice and not _lost_sight_of_set(before, after):
-            self._note_chain(HEALTH, name, "good", "", f": resolved: {before.notice}")
+            self._note_chain(HEALTH, name, Severity.GOOD, "", f": resolved: {before.notice}")
         old = _warnings(before)
         new = _warnings(after)
         changed_codes = old.keys() ^ new.keys()
         for code in sorted(changed_codes):
             if code in new:
-                self._note_chain(HEALTH, name, "doubt", "", f": {new[code]}")
+                self._note_chain(HEALTH, name, Severity.WARNING, "", f": {new[code]}")
             else:
-                self._note_chain(HEALTH, name, "note", "", f": no longer reported: {old[code]}")
+                self._note_chain(HEALTH, name, Severity.NOTE, "", f": no longer reported: {old[code]}")
         if after.guard.generation > before.guard.generation:
             signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
-            self._note_chain(MEMBERSHIP, name, "note", "", f": the members are now {signers}")
+            self._note_chain(MEMBERSHIP, name, Severity.NOTE, "", f": the members are now {signers}")
 
     def request(self, request: CompletedRequest) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
@@ -424,7 +428,9 @@ class History:
         is_consecutive = count == run.count
         heights = run.heights if is_consecutive else f"{count} of the blocks from {run.first} to {run.last}"
         text = f"Missed {heights} on {chain_id}: {run.why}"
-        entry = HistoryEntry(run.since, "bad" if count >= STREAK else "doubt", text[:_MAX_CHARS], topic=BLOCKS)
+        entry = HistoryEntry(
+            run.since, Severity.ERROR if count >= STREAK else Severity.WARNING, text[:_MAX_CHARS], topic=BLOCKS
+        )
         if position is None or not self._revise(position, entry):  # The earlier entry may have been evicted.
             position = self._add(entry)
         self._misses[chain_id] = _Misses(now, count, run, position)
@@ -482,17 +488,17 @@ def _describe_request(request: CompletedRequest) -> _RequestText:
     vote = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
     if event.result == SignResult.REFUSED and event.reason == RejectedBecause.BLOCKED:
         # These heights are blocked on purpose.
-        return _RequestText("note", "Refused for ", event.chain_id, f": {event.detail}")
+        return _RequestText(Severity.NOTE, "Refused for ", event.chain_id, f": {event.detail}")
     if event.result == SignResult.REFUSED:
-        kind: Kind = "doubt" if event.reason == RejectedBecause.REGRESSION else "bad"
+        kind = Severity.WARNING if event.reason == RejectedBecause.REGRESSION else Severity.ERROR
         return _RequestText(kind, "Refused: ", vote, f": {event.detail or event.reason}")
     if event.result == SignResult.ABANDONED:
         reason = event.detail or "the node hung up"
-        return _RequestText("bad", "No signature: ", f"{vote} within {event.seconds:.1f} s", f": {reason}")
-    return _RequestText("doubt", "Late: ", f"{vote} was signed after {duration(request.waited)}")
+        return _RequestText(Severity.ERROR, "No signature: ", f"{vote} within {event.seconds:.1f} s", f": {reason}")
+    return _RequestText(Severity.WARNING, "Late: ", f"{vote} was signed after {duration(request.waited)}")
 
 
-def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str, Topic]]:
+def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Severity, str, Topic]]:
     """Yield an entry for a change of leader, and for each peer that has connected or disconnected."""
     for kind, text in _leader_change(before, after):
         yield kind, text, LEADERSHIP
@@ -501,9 +507,9 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str,
         was_connected = replicas.get(replica.id, replica).connected  # A new member counts as unchanged.
         topic = connection_to(replica.id)
         if was_connected and not replica.connected:
-            yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}", topic
+            yield Severity.WARNING, f"{replica.id} is offline: {replica.detail or 'the connection was closed'}", topic
         elif replica.connected and not was_connected:
-            yield "good", f"{replica.id} is connected", topic
+            yield Severity.GOOD, f"{replica.id} is connected", topic
 
 
 def _warnings(chain: ChainStatus) -> Mapping[str, str]:
@@ -523,7 +529,7 @@ def _lost_sight_of_set(before: ChainStatus, after: ChainStatus) -> bool:
     return was_outside and not shows_set
 
 
-def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
+def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Severity, str]]:
     old = before.leader_id
     new = after.leader_id
     is_standalone = not after.peers
@@ -531,8 +537,8 @@ def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind
     if is_standalone or not new or is_unchanged:
         return
     if not old:
-        yield "note", f"{new} is the leader (term {after.term})"
+        yield Severity.NOTE, f"{new} is the leader (term {after.term})"
     elif old != new:
-        yield "note", f"{new} is the leader (term {after.term}) {after.handover or f'in place of {old}'}"
+        yield Severity.NOTE, f"{new} is the leader (term {after.term}) {after.handover or f'in place of {old}'}"
     elif after.lease is None or after.lease.epoch == after.term:  # A lease from an earlier term is about to end.
-        yield "note", f"{new} was re-elected leader (term {after.term}, previously {before.term})"
+        yield Severity.NOTE, f"{new} was re-elected leader (term {after.term}, previously {before.term})"

@@ -8,14 +8,12 @@ A flood can displace only entries of its own topic, and even there it mostly dis
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import Final, Literal, NewType
+from typing import Final, NewType
 
 from msgspec import Struct
 
 from cmkms.common.allowance import Allowance
-
-Kind = Literal["good", "note", "doubt", "bad"]
-"""An entry's severity. "bad" means that signing failed or was impossible, and "doubt" is a warning."""
+from cmkms.monitoring.verdict import Severity
 
 Topic = NewType("Topic", str)
 
@@ -59,7 +57,7 @@ class HistoryEntry(Struct, frozen=True):
     """One event. `time` is an RFC 3339 timestamp, and `until` is the Unix time at which maintenance ends."""
 
     time: str
-    kind: Kind
+    kind: Severity
     text: str
     until: int = 0
     topic: Topic = LOCAL

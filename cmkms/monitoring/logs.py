@@ -17,6 +17,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cmkms.common.systemd import is_journal, with_priority
+from cmkms.config.model import LogFormat
 from cmkms.config.shortening import shorten
 
 _STDERR_FD: Final = 2
@@ -62,10 +63,10 @@ class _Sink:
 
     def __init__(self, level: str, log_format: str, fd: int) -> None:
         self.level = _LEVELS[level]
-        if log_format == "auto":
-            log_format = "console" if os.isatty(fd) else "json"
-        self._json = log_format == "json"
-        self._colors = log_format == "console"
+        if log_format == LogFormat.AUTO:
+            log_format = LogFormat.CONSOLE if os.isatty(fd) else LogFormat.JSON
+        self._json = log_format == LogFormat.JSON
+        self._colors = log_format == LogFormat.CONSOLE
         self._fd = fd
         self._is_journal = is_journal(fd)
         self._buffer = b""

@@ -17,7 +17,7 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ChainStatus, ConnectionStatus, GuardState
 from cmkms.monitoring.events import ConnectionPhase
 from cmkms.monitoring.summaries import group_by_text
-from cmkms.monitoring.verdict import Tone
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems import Problem, Remedy
 
 
@@ -189,17 +189,17 @@ class NodeStatus(Struct, frozen=True):
         # A chain on standby shares its connections with another one, so they would count twice.
         return sum(chain.served for chain in self.chains if not chain.is_on_standby)
 
-    def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Tone, str]:
+    def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Severity, str]:
         """Return the severity and a description of this replica's connection to a node."""
         if node.state == ConnectionPhase.CONNECTED:
             relay = f" through a relay that prefers {node.relay}" if node.relay else ""
-            return "good", f"served by this replica{relay}, {node.requests} requests"
+            return Severity.GOOD, f"served by this replica{relay}, {node.requests} requests"
         if node.state != ConnectionPhase.WAITING:
-            return ("bad", node.detail) if node.detail else ("doubt", "no requests yet")
+            return (Severity.ERROR, node.detail) if node.detail else (Severity.WARNING, "no requests yet")
         seems_to_use_other_signer = node.address == chain.elsewhere
         if chain.served and not seems_to_use_other_signer:
-            return "good", "served by another replica"
-        tone: Tone = "bad" if seems_to_use_other_signer else "doubt"
+            return Severity.GOOD, "served by another replica"
+        tone = Severity.ERROR if seems_to_use_other_signer else Severity.WARNING
         return tone, "not served by any replica; it is using another signer or is unresponsive"
 
     def guard_tasks(self) -> dict[str, list[str]]:

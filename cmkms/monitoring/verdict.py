@@ -4,17 +4,26 @@ The replica reaches it once for each status (`diagnosis/verdict.py`). Every disp
 """
 
 from enum import StrEnum
-from typing import Final, Literal
+from typing import Final
 
 from msgspec import Struct, field
 
 from cmkms.problems import Remedy
 
-Tone = Literal["good", "doubt", "bad"]
-"""A severity. "doubt" warns of lost redundancy or a suspicious setting, and "bad" means something is broken."""
-
 GENERIC_ADVICE: Final = "Follow any advice that comes with the problem, or run `cmkms doctor` for details."
 """For a problem that has no remedy of its own, such as an error from outside the catalog."""
+
+
+class Severity(StrEnum):
+    """How serious a verdict, a finding or an event is."""
+
+    GOOD = "good"
+    NOTE = "note"
+    """Neither good nor bad. Only the history has such entries."""
+    WARNING = "doubt"
+    """Redundancy is lost, or a setting is suspicious."""
+    ERROR = "bad"
+    """Something is broken, or signing has failed."""
 
 
 class Outcome(StrEnum):
@@ -64,7 +73,7 @@ class Verdict(Struct, frozen=True):
     """The rest of the headline, such as the fault tolerance or the number of missed blocks."""
     since: str = ""
     """When this state began, as an RFC 3339 timestamp. Empty if unknown."""
-    tone: Tone = "bad"
+    tone: Severity = Severity.ERROR
     evidence: str = ""
     """The block that justifies a green headline, or why there is none if that is not a problem."""
     is_danger: bool = False

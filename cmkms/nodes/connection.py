@@ -180,7 +180,7 @@ class NodeConnection(asyncio.Protocol):
         # uvloop's transports do not subclass `asyncio.Transport`.
         stream = cast("asyncio.Transport", transport)
         self._transport = stream
-        if self.address.scheme != "unix":
+        if self.address.scheme is not Scheme.UNIX:
             set_options(stream)
         self._start()
 
@@ -189,7 +189,7 @@ class NodeConnection(asyncio.Protocol):
         self._received_at = time.perf_counter()
         self._last_data_at = self._loop.time()
         self._queued_bytes = self._queued_bytes + len(data) if self._queued_requests else 0
-        if self.state == ConnectionPhase.WAITING and self.address.scheme != "unix":
+        if self.state == ConnectionPhase.WAITING and self.address.scheme is not Scheme.UNIX:
             self._start_handshake_timer()
         try:
             for event in self._session.receive(data):

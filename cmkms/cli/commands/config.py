@@ -23,6 +23,7 @@ from cmkms.diagnosis.doctor.cluster import diagnose_cluster, diagnose_guard, dia
 from cmkms.diagnosis.doctor.home import diagnose_chains, diagnose_home, why_not_started
 from cmkms.diagnosis.doctor.host import diagnose_machine
 from cmkms.diagnosis.doctor.network import diagnose_network
+from cmkms.monitoring.verdict import Severity
 from cmkms.replica.control.client import NoReplyError, NotRunningError
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import LoadedKey
@@ -42,7 +43,7 @@ def check(flags: Flags) -> None:
     config = load_config(flags, os.environ)
     loaded_keys: list[LoadedKey] = []
     findings = [*diagnose_home(config), *diagnose_chains(config, loaded_keys)]  # The latter fills `loaded_keys`.
-    faults = [finding.text for finding in findings if finding.kind == "bad"]
+    faults = [finding.text for finding in findings if finding.kind == Severity.ERROR]
     faults += [str(problem) for key in loaded_keys if (problem := why_not_started(key.files))]
     if faults:
         raise OperatorError("\n".join(dict.fromkeys(faults)))
@@ -52,7 +53,7 @@ def check(flags: Flags) -> None:
     role = "the standalone signer for" if count == 1 else f"one of {count} replicas ({names}) for"
     typer.echo(f"The configuration is valid: {config.id} is {role} {', '.join(config.chain_ids)}.")
     for finding in findings:
-        if finding.kind == "doubt":
+        if finding.kind == Severity.WARNING:
             typer.echo(f"Warning: {finding.text}")
 
 
@@ -98,14 +99,14 @@ def doctor(
 def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     loaded_keys: list[LoadedKey] = []
     on_standby: set[str] = set()
-    yield from (Finding("bad", chain, error) for chain, error in config.faulty.items())
+    yield from (Finding(Severity.ERROR, chain, error) for chain, error in config.faulty.items())
     yield from diagnose_home(config)
     yield from diagnose_chains(config, loaded_keys)  # This fills `loaded_keys`.
     yield from diagnose_machine(config)
     try:
         status = status_after_election(str(config.home.path))
     except CmkmsError as error:
-        yield Finding("bad" if isinstance(error, NoReplyError) else "doubt", "replica", str(error))
+        yield Finding(Severity.ERROR if isinstance(error, NoReplyError) else Severity.WARNING, "replica", str(error))
         yield from map(diagnose_guard, loaded_keys)
         if isinstance(error, NotRunningError):  # Otherwise, the replica may be holding its ports and connections.
             yield from asyncio.run(diagnose_network(config))

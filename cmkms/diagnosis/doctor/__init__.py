@@ -6,19 +6,19 @@ them all. No check modifies the replica's state, and a running replica depends o
 
 from msgspec import Struct
 
-from cmkms.monitoring.verdict import Tone
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems import Problem
 
 
 class Finding(Struct, frozen=True):
     """The result of one check: what was found and, if it is a problem, how to fix it."""
 
-    kind: Tone
+    kind: Severity
     about: str
     text: str
     code: str = ""
     """The code of the manual entry that explains the finding, if any."""
 
     @classmethod
-    def of(cls, kind: Tone, about: str, problem: Problem) -> Finding:
+    def of(cls, kind: Severity, about: str, problem: Problem) -> Finding:
         return cls(kind, about, str(problem), problem.code)

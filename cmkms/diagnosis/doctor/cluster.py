@@ -16,6 +16,7 @@ from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, PeerStatus
 from cmkms.monitoring.times import to_minute
+from cmkms.monitoring.verdict import Severity
 from cmkms.nodes.rpc.agreement import combine
 from cmkms.nodes.rpc.chain_snapshot import ChainSnapshot
 from cmkms.nodes.rpc.endpoint import RpcError
@@ -49,7 +50,7 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
     text = "; ".join(filter(None, (overall.headline(overall.outcome.words), overall.evidence)))
     yield Finding(overall.tone, "signing", text, overall.code)
     if status.maintenance:
-        yield Finding("doubt", "signing", f"maintenance until {to_minute(status.maintenance)} UTC")
+        yield Finding(Severity.WARNING, "signing", f"maintenance until {to_minute(status.maintenance)} UTC")
     for chain in worst_first(status):
         yield from _diagnose_chain(status, chain)
     notes = {row.id: "; ".join(row.notes) for row in replica_rows(status)}
@@ -60,7 +61,7 @@ def _diagnose_chain(status: NodeStatus, chain: ChainStatus) -> Iterator[Finding]
     verdict = chain.verdict
     if verdict.why and verdict.code != NO_SPARE:  # Each replica has a finding of its own below.
         yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
-    yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
+    yield from (Finding(Severity.WARNING, "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
     # Under any other obstacle, the members' problems would only repeat it.
     if chain.can_sign or verdict.code == TooFew.code:
         for member in chain.participants:
@@ -68,9 +69,9 @@ def _diagnose_chain(status: NodeStatus, chain: ChainStatus) -> Iterator[Finding]
             node_problem = member.diagnosis if member.replica == status.id else member.node
             problem = member.trouble or node_problem
             if problem and not member.is_offline:
-                yield Finding("bad", "signing", f"{member.replica}: {problem}")
+                yield Finding(Severity.ERROR, "signing", f"{member.replica}: {problem}")
     if chain.lock_notice:
-        yield Finding("doubt", "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)
+        yield Finding(Severity.WARNING, "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)
     for node in chain.connections:
         tone, text = status.describe(node, chain)
         yield Finding(tone, node.address, text)
@@ -80,27 +81,27 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     report = inspect_guard(loaded.files)
     chain = report.chain_id
     if not report.problems:
-        return Finding("good", chain, "the guard is active")
+        return Finding(Severity.GOOD, chain, "the guard is active")
     problem = Several(report.problems)
     code = report.problems[0].code
     is_merely_inactive = report.disabled is None and not may_have_been_active(loaded.files)
     if is_merely_inactive:
-        return Finding("doubt", chain, f"guard: {problem}", code)
+        return Finding(Severity.WARNING, chain, f"guard: {problem}", code)
     if report.successors:  # This replica has been removed from the cluster.
-        return Finding("doubt", chain, f"{problem}; stop it and remove its key", code)
+        return Finding(Severity.WARNING, chain, f"{problem}; stop it and remove its key", code)
     hint = recovery_hint(loaded.files)
     includes_hint = any(hint in reported.causes for reported in report.problems)
     if includes_hint:
-        return Finding("bad", chain, f"guard: {problem}", code)
-    return Finding("bad", chain, f"guard: {problem}. What to do: {hint}", code)
+        return Finding(Severity.ERROR, chain, f"guard: {problem}", code)
+    return Finding(Severity.ERROR, chain, f"guard: {problem}. What to do: {hint}", code)
 
 
 def _diagnose_peer(peer: PeerStatus, notes: str, own_release: str) -> Finding:
     if not peer.connected:
-        return Finding("bad", peer.id, peer.absence)
+        return Finding(Severity.ERROR, peer.id, peer.absence)
     if peer.release and peer.release != own_release:
         notes += "; upgrade the older one"
-    return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
+    return Finding(Severity.WARNING if notes else Severity.GOOD, peer.id, notes or f"connected, cmkms {peer.release}")
 
 
 def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding]:
@@ -114,13 +115,13 @@ def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding
             ours = ", ".join(dict.fromkeys(key.config.chain_id for key in all_keys))
             ours = ours or "no chain, because none of the keys is ready"
             other = node.endpoint.quote(network)
-            yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
+            yield Finding.of(Severity.ERROR, "validator", RpcOfOtherChain(node.name, other, ours))
             return
         if snapshot.is_catching_up:
-            yield Finding.of("doubt", "validator", RpcCatchingUp(node.name))
+            yield Finding.of(Severity.WARNING, "validator", RpcCatchingUp(node.name))
         yield from _diagnose_validator_set(snapshot, keys)
     except RpcError as error:
-        yield Finding("bad", "validator", str(error))
+        yield Finding(Severity.ERROR, "validator", str(error))
 
 
 def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
@@ -142,14 +143,16 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
             chain_needs_key = True
             is_only_validator = blocks.is_only_validator
         if (count := len(observer.backends.ids)) > 1:
-            yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, observer.backends.has_own_node, chain_id))
+            yield Finding.of(
+                Severity.WARNING, "rpc", LoadBalancer(node.name, count, observer.backends.has_own_node, chain_id)
+            )
     has_only_own_nodes = not sentries and not problems
     if chain_needs_key and has_only_own_nodes and not is_only_validator:
-        yield Finding.of("doubt", "rpc", NeededKeyLacksSentry())
+        yield Finding.of(Severity.WARNING, "rpc", NeededKeyLacksSentry())
         return
     yield _summarize_sentries(chain_id, sentries, problems)
     if chain_needs_key and not has_only_own_nodes:
-        yield Finding.of("doubt", "rpc", KeyNeeded(chain_id))
+        yield Finding.of(Severity.WARNING, "rpc", KeyNeeded(chain_id))
 
 
 def _discover_backends(observer: RpcObserver) -> None:
@@ -161,11 +164,11 @@ def _discover_backends(observer: RpcObserver) -> None:
 
 def _summarize_sentries(chain_id: str, sentries: list[str], problems: list[str]) -> Finding:
     if problems:
-        return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), chain_id))
+        return Finding.of(Severity.WARNING, "rpc", SentriesUnusable(". ".join(problems), chain_id))
     if sentries:
         verb = "reports" if len(sentries) == 1 else "report"
-        return Finding("good", "rpc", f"{' and '.join(sentries)} {verb} what the {chain_id} key has signed")
-    return Finding.of("doubt", "rpc", NoSentry(chain_id))
+        return Finding(Severity.GOOD, "rpc", f"{' and '.join(sentries)} {verb} what the {chain_id} key has signed")
+    return Finding.of(Severity.WARNING, "rpc", NoSentry(chain_id))
 
 
 def _diagnose_validator_set(snapshot: ChainSnapshot, keys: list[LoadedKey]) -> Iterator[Finding]:
@@ -178,9 +181,9 @@ def _diagnose_validator_set(snapshot: ChainSnapshot, keys: list[LoadedKey]) -> I
     power = powers.get(current.key.address.upper())
     report = combine([ValidatorReader(node, loaded.config.id, loaded.key.address).read().report for loaded in keys])
     if excluded := exclusion(replace(report, is_outside=power is None)):
-        yield Finding("bad", "validator", f"{chain_id}: {excluded}", excluded.code)
+        yield Finding(Severity.ERROR, "validator", f"{chain_id}: {excluded}", excluded.code)
     else:
         text = f"{address} is in the validator set of {chain_id} with voting power {power}, according to {node.name}"
-        yield Finding("good", "validator", text)
+        yield Finding(Severity.GOOD, "validator", text)
     if report.incomplete:
-        yield Finding.of("doubt", "validator", NoSlashingFigures(report.incomplete))
+        yield Finding.of(Severity.WARNING, "validator", NoSlashingFigures(report.incomplete))

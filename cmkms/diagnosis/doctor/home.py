@@ -9,6 +9,7 @@ from cmkms.core.guard.activation_marker import readable_expected_guard
 from cmkms.diagnosis.doctor import Finding
 from cmkms.keys.guard_files import GuardFiles, missing_state
 from cmkms.keys.key_stores import KeyStores
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems import Problem, all_of
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import may_have_been_active
@@ -19,13 +20,13 @@ from cmkms.replica.home.startup_checks import config_warnings, disk_problems, ho
 def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
     """Report the results of the checks that `cmkms start` makes."""
     faults = home_faults(config)
-    yield from (Finding("bad", "home", fault) for fault in faults)
-    yield from (Finding("doubt", "configuration", warning) for warning in config_warnings(config))
-    yield from (Finding.of("doubt", chain_id, problem) for chain_id, problem in leftover_keys(config))
+    yield from (Finding(Severity.ERROR, "home", fault) for fault in faults)
+    yield from (Finding(Severity.WARNING, "configuration", warning) for warning in config_warnings(config))
+    yield from (Finding.of(Severity.WARNING, chain_id, problem) for chain_id, problem in leftover_keys(config))
     if not faults:
-        yield Finding("good", "home", f"{config.home.path} is private")
+        yield Finding(Severity.GOOD, "home", f"{config.home.path} is private")
         for problem in disk_problems(config):
-            yield Finding.of("doubt" if config.allow_unsafe_disk else "bad", "disk", problem)
+            yield Finding.of(Severity.WARNING if config.allow_unsafe_disk else Severity.ERROR, "disk", problem)
 
 
 def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Finding]:
@@ -36,18 +37,18 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
             loaded.append(opened)
             state_problem = None if may_have_been_active(opened.files) else missing_state(opened.files)
         except KeyNotGeneratedError as error:
-            yield Finding("doubt", chain.chain_id, str(error))
+            yield Finding(Severity.WARNING, chain.chain_id, str(error))
         except (OperatorError, UnavailableError) as error:
-            yield Finding("bad", chain.chain_id, str(error))
+            yield Finding(Severity.ERROR, chain.chain_id, str(error))
         else:
-            yield Finding("good", chain.chain_id, f"loaded the key for validator {opened.key.address}")
+            yield Finding(Severity.GOOD, chain.chain_id, f"loaded the key for validator {opened.key.address}")
             if state_problem:
-                yield Finding("bad", chain.chain_id, str(state_problem))
+                yield Finding(Severity.ERROR, chain.chain_id, str(state_problem))
         try:
             if is_missing(config.home.shares_marker(chain.id)):
                 check_size_limit(KeyStores(config.home.path, config.key_stores), chain, chain.key)
         except OperatorError as error:
-            yield Finding("doubt", chain.chain_id, str(error))
+            yield Finding(Severity.WARNING, chain.chain_id, str(error))
 
 
 def why_not_started(files: GuardFiles) -> Problem | None:

@@ -17,6 +17,7 @@ from cmkms.config.model import NodeConfig
 from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
 from cmkms.monitoring.times import short_duration
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems.host import ClockUnsynchronized, DiskUnwritable, PythonTooNew, PythonUnoptimized, WritesSlow
 
 _WRITES: Final = 25
@@ -39,12 +40,12 @@ def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
     """Check disk latency, the Python build and clock synchronization. The disk test takes up to two seconds."""
     yield _diagnose_disk(config)
     if not _is_optimized():
-        yield Finding.of("doubt", "python", PythonUnoptimized())
+        yield Finding.of(Severity.WARNING, "python", PythonUnoptimized())
     yield from _diagnose_next_python()
     if ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)) == _TIME_ERROR:
-        yield Finding.of("doubt", "clock", ClockUnsynchronized())
+        yield Finding.of(Severity.WARNING, "clock", ClockUnsynchronized())
     else:
-        yield Finding("good", "clock", "synchronized")
+        yield Finding(Severity.GOOD, "clock", "synchronized")
 
 
 def _is_optimized() -> bool:
@@ -70,7 +71,7 @@ def _diagnose_next_python() -> Iterator[Finding]:
         return
     found = re.search(r"Candidate: (\d+)\.(\d+)", ran.stdout)
     if found and (int(found[1]), int(found[2])) > NEWEST_PYTHON:
-        yield Finding.of("doubt", "python", PythonTooNew(f"{found[1]}.{found[2]}"))
+        yield Finding.of(Severity.WARNING, "python", PythonTooNew(f"{found[1]}.{found[2]}"))
 
 
 def _diagnose_disk(config: NodeConfig) -> Finding:
@@ -86,9 +87,9 @@ def _diagnose_disk(config: NodeConfig) -> Finding:
                 os.fdatasync(file.fileno())
                 times.append(time.perf_counter() - started)
     except OSError as error:
-        return Finding.of("bad", "disk", DiskUnwritable(folder, str(error.strerror)))
+        return Finding.of(Severity.ERROR, "disk", DiskUnwritable(folder, str(error.strerror)))
     usual = short_duration(median(times))
     longest = short_duration(max(times))
     if median(times) < SLOW_SYNC_SECONDS:
-        return Finding("good", "disk", f"median write latency is {usual} (maximum {longest})")
-    return Finding.of("doubt", "disk", WritesSlow(usual, longest))
+        return Finding(Severity.GOOD, "disk", f"median write latency is {usual} (maximum {longest})")
+    return Finding.of(Severity.WARNING, "disk", WritesSlow(usual, longest))

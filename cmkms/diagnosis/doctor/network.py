@@ -15,6 +15,7 @@ from cmkms.common.tcp import dial, given_to_loop, listen, loopback_problem
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.diagnosis.doctor import Finding
+from cmkms.monitoring.verdict import Severity
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
 from cmkms.problems.host import NodeSendsNothing, NotANode
@@ -42,12 +43,12 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
     try:
         sock = await listen(address)
     except UnavailableError as error:
-        return Finding("bad", name, str(error))
+        return Finding(Severity.ERROR, name, str(error))
     with sock:
         resolved = await asyncio.gather(*(resolve(other.addr.host) for other in others), return_exceptions=True)
         peer_ips = [() if isinstance(ips, BaseException) else ips for ips in resolved]
         why = loopback_problem(address, sock, peer_ips)
-    return Finding("bad", name, str(why)) if why else Finding("good", name, f"{address} is free")
+    return Finding(Severity.ERROR, name, str(why)) if why else Finding(Severity.GOOD, name, f"{address} is free")
 
 
 async def _check_peer(peer: Peer) -> Finding:
@@ -55,8 +56,8 @@ async def _check_peer(peer: Peer) -> Finding:
     try:
         (await sockets.dial(peer.addr)).close()
     except OSError as error:
-        return Finding("bad", peer.id, explain_dial_error(error, link))
-    return Finding("good", peer.id, f"{peer.addr} accepts connections")
+        return Finding(Severity.ERROR, peer.id, explain_dial_error(error, link))
+    return Finding(Severity.GOOD, peer.id, f"{peer.addr} accepts connections")
 
 
 async def _check_node(address: ValidatorAddress) -> Finding:
@@ -68,21 +69,21 @@ async def _check_node(address: ValidatorAddress) -> Finding:
     try:
         reader, writer = await _connect(address)
     except OSError as error:
-        return Finding("bad", about, from_os_error(error).detail)
+        return Finding(Severity.ERROR, about, from_os_error(error).detail)
     try:
         async with asyncio.timeout(_FIRST_BYTES_SECONDS):
             received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
     except TimeoutError:
         if address.scheme is Scheme.NOISE:
-            return Finding("good", about, "the port accepts connections, as expected of a noise:// node")
-        return Finding.of("doubt", about, NodeSendsNothing())
+            return Finding(Severity.GOOD, about, "the port accepts connections, as expected of a noise:// node")
+        return Finding.of(Severity.WARNING, about, NodeSendsNothing())
     except OSError:
-        return Finding.of("bad", about, NotANode())
+        return Finding.of(Severity.ERROR, about, NotANode())
     finally:
         writer.transport.abort()
     if address.scheme is Scheme.UNIX or (address.scheme is Scheme.TCP and received == EPHEMERAL_PREFIX):
-        return Finding("good", about, "a node is listening and waiting for a signer")
-    return Finding.of("bad", about, NotANode())
+        return Finding(Severity.GOOD, about, "a node is listening and waiting for a signer")
+    return Finding.of(Severity.ERROR, about, NotANode())
 
 
 async def _connect(address: ValidatorAddress) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -15,7 +15,7 @@ from cmkms.monitoring.chain_status import ChainStatus, GuardState
 from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, describe_guard
 from cmkms.monitoring.timeline import describe_stages
 from cmkms.monitoring.times import duration, short_duration, unix
-from cmkms.monitoring.verdict import Outcome, Tone
+from cmkms.monitoring.verdict import Outcome, Severity
 from cmkms.problems.keys import KeyMissing
 from cmkms.replica.filters.ruling import Action
 
@@ -103,7 +103,7 @@ class ChainRow(Struct, frozen=True):
     """A row of the chain table. `state` is "signs", "standby", or the problem with its code."""
 
     id: str
-    tone: Tone
+    tone: Severity
     state: str
     height: str
     ago: str

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
 from cmkms.diagnosis.doctor import Finding
+from cmkms.monitoring.verdict import Severity
 from cmkms.secrets.access import Access, AccessReport
 from cmkms.secrets.answers import ServerStatus
 from cmkms.secrets.server.audit import Reports
@@ -51,13 +52,13 @@ class Agreement:
             return  # No server has a release, or too few are running. Other findings cover both.
         if self._are_too_few(agreeing):
             text = f"gets no secrets, because fewer than {self._needed} key servers have the same release"
-            yield Finding("bad", app, text)
+            yield Finding(Severity.ERROR, app, text)
         elif revokers and agreeing >= self._needed:
             text = (
                 f"still gets its secrets, because only key server {revokers} has revoked the publication. To end it "
                 "everywhere, have the developer publish again, or remove the application from [developers]"
             )
-            yield Finding("bad", app, text)
+            yield Finding(Severity.ERROR, app, text)
 
     def _diagnose_unshared_revocations(self) -> Iterator[Finding]:
         counts = {report.operator: _count_unlisted_revocations(report) for report in self._reports}
@@ -67,7 +68,7 @@ class Agreement:
                 f"key server {lacking} lacks a revocation that others have, and that would be lost with them. If this "
                 "lasts, list the revoked application in [developers] until all have copied it"
             )
-            yield Finding("doubt", "access", text)
+            yield Finding(Severity.WARNING, "access", text)
 
     def _by_server(self, app: str) -> dict[str, Access]:
         return {report.operator: report.apps[app] for report in self._reports if app in report.apps}

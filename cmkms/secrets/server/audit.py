@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
+from cmkms.monitoring.verdict import Severity
 from cmkms.secrets.access import Access, AccessReport, merge_by_server
 from cmkms.secrets.claims import explain_no_owner
 from cmkms.secrets.config import Service
@@ -30,55 +31,63 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
         if count := report.other_configured:
             effect = "permanently revokes" if new.has_developers_table else "suspends"
             text = f"this file removes {_count_applications(count)}, and {effect} any published releases"
-            yield Finding("doubt", "access", f"{text}; to see the names, pass the installed file with --against")
+            yield Finding(
+                Severity.WARNING, "access", f"{text}; to see the names, pass the installed file with --against"
+            )
 
     if old:
         yield from _name_new_trust(old, new)
     errors = "; ".join(str(error) for error in reports.values() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
         if errors:
-            yield Finding("doubt", "access", f"some key servers are not included: {errors}")
+            yield Finding(Severity.WARNING, "access", f"some key servers are not included: {errors}")
         findings = list(_merge_findings(reports, predict))
-        yield from findings or [Finding("good", "access", "nobody gains or loses access")]
+        yield from findings or [Finding(Severity.GOOD, "access", "nobody gains or loses access")]
         return
     old_apps = old.developers if old else {}
     if old_apps or new.developers:
         reason = errors or "the file lists none, so pass --rpc-url and --registry"
         yield Finding(
-            "doubt", "access", f"the effect is unknown, because no key server reported what it serves: {reason}"
+            Severity.WARNING,
+            "access",
+            f"the effect is unknown, because no key server reported what it serves: {reason}",
         )
     for app in filter(new.has_dropped, old_apps):
-        yield Finding("doubt", app, "this file permanently revokes any publication")
+        yield Finding(Severity.WARNING, app, "this file permanently revokes any publication")
 
 
 def _name_new_trust(old: Service, new: Service) -> Iterator[Finding]:
     """Warn of each changed setting that could give someone the secrets without a developer's consent."""
     if old.tokens and new.tokens:
         if old.tokens.source != new.tokens.source:
-            yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
+            yield Finding(Severity.WARNING, "access", "whoever controls the new jwks can obtain any release's secrets")
         if added := ", ".join(sorted(new.owner_claims - old.owner_claims)):
-            yield Finding("doubt", "access", f"check that the issuer gives no two customers the same value for {added}")
+            yield Finding(
+                Severity.WARNING, "access", f"check that the issuer gives no two customers the same value for {added}"
+            )
     if new.recovery_key not in {b"", old.recovery_key}:
-        yield Finding("doubt", "access", "whoever holds the new recovery key can read every secret with any one home")
+        yield Finding(
+            Severity.WARNING, "access", "whoever holds the new recovery key can read every secret with any one home"
+        )
 
 
 def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding]:
     after = before.once_installed(app, new)
     if after.is_revoked and not before.is_revoked:
         text = "this file permanently revokes the publication, because [developers] no longer lists the application"
-        yield Finding("doubt", app, text)
+        yield Finding(Severity.WARNING, app, text)
     elif after.is_revoked and after.developer:
-        yield Finding("doubt", app, after.describe())
+        yield Finding(Severity.WARNING, app, after.describe())
     old_grants = before.grants
     new_grants = after.grants
     for grant in old_grants:
         if grant not in new_grants:
-            yield Finding("doubt", app, f"{grant} loses access")
+            yield Finding(Severity.WARNING, app, f"{grant} loses access")
     for grant in new_grants:
         if grant not in old_grants:
-            yield Finding("doubt", app, f"{grant} gains access")
+            yield Finding(Severity.WARNING, app, f"{grant} gains access")
     if after.developer != after.listed:
-        yield Finding("doubt", app, _UNAPPROVED)
+        yield Finding(Severity.WARNING, app, _UNAPPROVED)
     yield from _name_releases_without_claims(app, after, new)
 
 
@@ -87,7 +96,7 @@ def _name_releases_without_claims(app: str, access: Access, service: Service) ->
         if not release.admits_tokens:
             is_meant_for_keys = bool(release.keys) and not release.claims
             text = f"the release for {release.image} {explain_no_owner(service.owner_claims)}"
-            yield Finding("good" if is_meant_for_keys else "doubt", app, text)
+            yield Finding(Severity.GOOD if is_meant_for_keys else Severity.WARNING, app, text)
 
 
 def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
@@ -98,29 +107,29 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
             yield from _verify_app(app, access, service)
         if count := report.other_configured:
             text = f"still granted to {_count_applications(count)} that this file does not list. {_INSTALL}"
-            yield Finding("bad", "access", text)
+            yield Finding(Severity.ERROR, "access", text)
         if count := report.other_revoked:
             text = (
                 f"revoked for {_count_applications(count)} that this file does not list. To restore one, list it in "
                 "[developers], and have its developer publish again"
             )
-            yield Finding("good", "access", text)
+            yield Finding(Severity.GOOD, "access", text)
         for name, digest in report.settings.items():
             if service.settings.get(name) != digest:
-                yield Finding("bad", "settings", f"{name} differs from this file. {_INSTALL}")
+                yield Finding(Severity.ERROR, "settings", f"{name} differs from this file. {_INSTALL}")
 
     for error in reports.values():
         if isinstance(error, CmkmsError):
-            yield Finding("bad", "access", f"cannot be verified: {error}")
+            yield Finding(Severity.ERROR, "access", f"cannot be verified: {error}")
     yield from _merge_findings(reports, verify)
 
 
 def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]:
     if access.listed != service.developers.get(app, b""):
-        yield Finding("bad", app, f"its entry in [developers] differs from the installed one. {_INSTALL}")
+        yield Finding(Severity.ERROR, app, f"its entry in [developers] differs from the installed one. {_INSTALL}")
     elif access.developer != access.listed:
-        yield Finding("bad", app, _UNAPPROVED)
-    yield Finding("doubt" if access.is_revoked else "good", app, access.describe())
+        yield Finding(Severity.ERROR, app, _UNAPPROVED)
+    yield Finding(Severity.WARNING if access.is_revoked else Severity.GOOD, app, access.describe())
     yield from _name_releases_without_claims(app, access, service)
 
 

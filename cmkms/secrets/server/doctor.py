@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.times import duration
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems.key_server import CatchingUp
 from cmkms.secrets.answers import ServerStatus, needed_answers
 from cmkms.secrets.backup import REFUSALS, Backup
@@ -31,20 +32,24 @@ _SETTLE_SECONDS: Final = 4.0
 
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     """Summarize the configuration file, and report dangerous settings."""
-    yield Finding("good", str(path), f"key servers: {len(service.operators)}, applications: {len(service.developers)}")
+    yield Finding(
+        Severity.GOOD, str(path), f"key servers: {len(service.operators)}, applications: {len(service.developers)}"
+    )
     if len(service.operators) == usual_threshold(len(service.operators)):
-        yield Finding("doubt", str(path), "no fault tolerance; list at least three key servers")
+        yield Finding(Severity.WARNING, str(path), "no fault tolerance; list at least three key servers")
     if service.declines_recovery:
-        yield Finding("doubt", "backup", '`recovery` is "none", so losing too many disks loses every secret')
+        yield Finding(Severity.WARNING, "backup", '`recovery` is "none", so losing too many disks loses every secret')
     elif len(service.operators) == 1:
-        yield Finding("doubt", "backup", "losing the only disk loses every secret, because recovery needs a survivor")
+        yield Finding(
+            Severity.WARNING, "backup", "losing the only disk loses every secret, because recovery needs a survivor"
+        )
 
 
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
     """Report the changes in a new configuration, as warnings if they replace or remove a developer's key."""
     for change in changes(old, new):
         drops_developer_key = change.is_developer_key and change.edit is not Edit.ADDED
-        yield Finding("doubt" if drops_developer_key else "good", f"differs from {path}", str(change))
+        yield Finding(Severity.WARNING if drops_developer_key else Severity.GOOD, f"differs from {path}", str(change))
 
 
 async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | None:
@@ -54,8 +59,10 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
         try:
             await TokenKeys(http).refresh(service.tokens)
         except CmkmsError as error:
-            return Finding("bad", "tokens", f"{error}; check jwks in [jwt], and that this host can connect to it")
-    return Finding("good", "tokens", f"the keys for {service.tokens.issuer} are readable")
+            return Finding(
+                Severity.ERROR, "tokens", f"{error}; check jwks in [jwt], and that this host can connect to it"
+            )
+    return Finding(Severity.GOOD, "tokens", f"the keys for {service.tokens.issuer} are readable")
 
 
 def settled_statuses(client: KMSClient) -> Mapping[str, ServerStatus | str]:
@@ -87,7 +94,7 @@ def diagnose_backup(reported: Mapping[str, ServerStatus | str]) -> Iterator[Find
     for state, servers in servers_by_state.items():
         if servers:
             about = f"backup (key server {', '.join(servers)})"
-            yield Finding("bad" if blocks_publishing else "doubt", about, str(REFUSALS[state]))
+            yield Finding(Severity.ERROR if blocks_publishing else Severity.WARNING, about, str(REFUSALS[state]))
 
 
 def _holders_with_backup(reported: Mapping[str, ServerStatus | str], state: str) -> list[str]:
@@ -134,7 +141,7 @@ def diagnose_servers(
             "to all servers or, if they have it, see above for why they do not accept it. Until then, applications may "
             "be unable to retrieve their secrets"
         )
-        yield Finding("bad", "files", text)
+        yield Finding(Severity.ERROR, "files", text)
     yield from diagnose_backup(reported)
     yield _diagnose_availability(reported, unserved, releases_may_differ=bool(with_other_file))
 
@@ -169,16 +176,16 @@ def _diagnose_availability(
             remedy = "fix the errors above"
         else:
             remedy = "start the ones that are offline, or remove the lost ones from the configuration file"
-        return Finding("bad", "applications", f"{effect}: {tally}, but {needed} are needed; {remedy}")
+        return Finding(Severity.ERROR, "applications", f"{effect}: {tally}, but {needed} are needed; {remedy}")
     effect = "can retrieve their secrets"
     if unserved:
         effect += f" (except {', '.join(unserved)})"
     if releases_may_differ:
         text = f"{effect} if the servers' releases agree: {tally}, and {needed} are needed"
-        return Finding("doubt", "applications", text)
+        return Finding(Severity.WARNING, "applications", text)
     if usable == needed:
-        return Finding("doubt", "applications", f"{effect}, but no more key servers can fail: {tally}")
-    return Finding("good", "applications", f"{effect}: {tally}, and {needed} are needed")
+        return Finding(Severity.WARNING, "applications", f"{effect}, but no more key servers can fail: {tally}")
+    return Finding(Severity.GOOD, "applications", f"{effect}: {tally}, and {needed} are needed")
 
 
 def count_ready_and_needed(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
@@ -212,21 +219,23 @@ def _diagnose_server(url: str, status: ServerStatus | str, service: Service, dif
     """
     if isinstance(status, str):
         return Finding(
-            "bad", url, f"{status}; check that `cmkms kms-server` is running there and that its port is reachable"
+            Severity.ERROR,
+            url,
+            f"{status}; check that `cmkms kms-server` is running there and that its port is reachable",
         )
     name = f"key server {status.operator}"
     if status.loss or not status.epoch:
         return Finding(
-            "bad", url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
+            Severity.ERROR, url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
         )
     if difference or status.refuses_tokens or status.is_suspended:
         problems = "; ".join(problem for problem in (status.trouble, difference) if problem)
-        return Finding("bad", url, f"{name}: {problems}")
+        return Finding(Severity.ERROR, url, f"{name}: {problems}")
     if status.trouble or status.catching_up:
-        return Finding("doubt", url, f"{name}: {status.trouble or CatchingUp()}")
+        return Finding(Severity.WARNING, url, f"{name}: {status.trouble or CatchingUp()}")
     if status.clock_skew > _CLOCK_SECONDS:
         return Finding(
-            "bad",
+            Severity.ERROR,
             url,
             f"{name}: its clock differs from this host's by {duration(status.clock_skew)}; run chrony on both",
         )
@@ -234,5 +243,7 @@ def _diagnose_server(url: str, status: ServerStatus | str, service: Service, dif
     if age > _MISSED_RENEWALS * service.interval:
         holders = ", ".join(f"{holder} {state}" for holder, state in status.holders.items())
         reason = status.why or f"see its log ({holders})"
-        return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and overdue for renewal: {reason}")
-    return Finding("good", url, f"{name} has a share ({duration(age)} old) and runs cmkms {status.release}")
+        return Finding(
+            Severity.WARNING, url, f"{name}: the shares are {duration(age)} old and overdue for renewal: {reason}"
+        )
+    return Finding(Severity.GOOD, url, f"{name} has a share ({duration(age)} old) and runs cmkms {status.release}")

@@ -7,6 +7,7 @@ a copy cannot be their file, so it is not compared.
 from collections.abc import Iterator, Mapping
 
 from cmkms.diagnosis.doctor import Finding
+from cmkms.monitoring.verdict import Severity
 from cmkms.secrets.access import AccessReport
 from cmkms.secrets.answers import ServerStatus
 from cmkms.secrets.config import Service
@@ -21,17 +22,21 @@ def assess_rollout(
     has_applications = any(report.configured for report in reports.values() if isinstance(report, AccessReport))
     if service.lists_only_servers and has_applications:
         text = "this file lists only key servers, so it is taken for a client's copy, and nothing else is compared"
-        yield Finding("doubt", "files", text)
+        yield Finding(Severity.WARNING, "files", text)
         return
     yield from verify_access(reports, service)
     # A server's digest covers the list of key servers, so it can match only a file that has that list.
     if not uses_registry and (names := ", ".join(find_other_files(statuses, service))):
-        yield Finding("bad", "files", f"the configuration in effect on key server {names} differs from this file")
+        yield Finding(
+            Severity.ERROR, "files", f"the configuration in effect on key server {names} differs from this file"
+        )
     online = [status for status in statuses.values() if isinstance(status, ServerStatus)]
     if len(online) == len(statuses):
         holders = {*status.holders for status in online}
         if unlisted := ", ".join(sorted(holders - {status.operator for status in online})):
-            yield Finding("bad", "shares", f"key server {unlisted} is not in this file, but still counts as a holder")
+            yield Finding(
+                Severity.ERROR, "shares", f"key server {unlisted} is not in this file, but still counts as a holder"
+            )
     for status in online:
         if status.refuses_tokens:
-            yield Finding("bad", f"key server {status.operator}", status.trouble)
+            yield Finding(Severity.ERROR, f"key server {status.operator}", status.trouble)

@@ -99,7 +99,7 @@ def _strings(nodes: Iterable[ast.AST | None]) -> Iterator[str]:
 
 def _routes(path: Path, source: str) -> Entries:
     """Yield the URL paths of a module that defines an HTTP application."""
-    if path.name in {"app.py", "http.py", "routes.py"} and "cli" not in path.parts:
+    if any(map(path.match, ("http/app.py", "server/app.py", "views/routes.py", "relay/process.py"))):
         server = {"secrets": "kms-server", "relay": "relay"}
         name = next((server[part] for part in path.parts if part in server), "replica")
         yield f"routes {name}", re.findall(r'"(/[\w/{}:.]*)"', source)

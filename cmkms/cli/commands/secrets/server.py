@@ -24,6 +24,7 @@ from cmkms.core.errors import CmkmsError, ConfigError
 from cmkms.diagnosis.doctor import Finding
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.times import duration
+from cmkms.monitoring.verdict import Severity
 from cmkms.problems.key_server import CatchingUp
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus, ShareState
@@ -286,7 +287,7 @@ def wait(servers: KeyServers, timeout: Annotated[float, duration_flag("--timeout
             list(assess_rollout(statuses, reports, service, uses_registry=bool(servers.registry))) if service else []
         )
         disagreements = list(Agreement(statuses, reports).diagnose())
-        errors = [finding for finding in findings if finding.kind == "bad"]
+        errors = [finding for finding in findings if finding.kind == Severity.ERROR]
         obstacles = [*_describe_unready(statuses), *map(_describe_finding, errors)]
         now = time.monotonic()
         is_overdue = now > start + timeout
@@ -304,7 +305,13 @@ def wait(servers: KeyServers, timeout: Annotated[float, duration_flag("--timeout
         time.sleep(1)
     if config:
         pin_master_key(config, client.get_pubkey())
-    _warn([*(finding for finding in findings if finding.kind == "doubt"), *disagreements, *diagnose_backup(statuses)])
+    _warn(
+        [
+            *(finding for finding in findings if finding.kind == Severity.WARNING),
+            *disagreements,
+            *diagnose_backup(statuses),
+        ]
+    )
     typer.echo("All key servers have a share.")
 
 
