@@ -10,7 +10,7 @@ import pytest
 
 from tests.repo.docs.pages import PAGES, ROOT, unknown_flags
 from tests.support.command_tree import complaint
-from tests.support.markdown import command_lines, documents, fences, inline_code
+from tests.support.markdown import command_lines, fences, inline_code
 
 FOLDERS = (".ci", "benchmarks", "cmkms", "configs", "demo", "docs", "proto", "release", "requirements", "tests")
 OWN_FOLDERS = tuple(f"{name}/" for name in FOLDERS)
@@ -50,7 +50,7 @@ def test_make_targets_exist():
 def test_python_commands_use_the_virtual_environment():
     # Debian has no bare `python`, and elsewhere it would not have our dependencies.
     bare = re.compile(r"(?m)(?:^ *(?:\$ )?|`)python .*")
-    assert [line for document in documents() for line in bare.findall(document.read_text())] == []
+    assert [line for text in PAGES.values() for line in bare.findall(text)] == []
 
 
 def test_pip_installs_are_hash_checked_or_offline():
