@@ -11,8 +11,10 @@ import threading
 from base64 import b64decode
 from collections import Counter
 from contextlib import suppress
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
+from types import SimpleNamespace
 
 REGION = "eu-west-1"
 ACCESS_KEY_ID = "DUMMYACCESSKEY"
@@ -41,6 +43,15 @@ def forget_aliases():
     from cmkms.keys.stores.aws_kms import _RESOLVED  # noqa: PLC0415 - most tests and drills never need botocore
 
     _RESOLVED.clear()
+
+
+@cache
+def _service():
+    """Import the emulator, and have it reuse its RSA wrapping key, because generating one takes up to a second."""
+    from ministack.services import kms  # noqa: PLC0415 - most tests and drills never need it
+
+    kms.rsa = SimpleNamespace(**vars(kms.rsa) | {"generate_private_key": cache(kms.rsa.generate_private_key)})
+    return kms
 
 
 class KmsEmulator:
@@ -114,13 +125,12 @@ class KmsEmulator:
 
     def _handle(self, operation, body, region):
         from ministack.core.responses import request_scope  # noqa: PLC0415 - most tests and drills never need it
-        from ministack.services.kms import handle_request  # noqa: PLC0415 - as above
 
         headers = {"x-amz-target": f"TrentService.{operation}"}
         # The handler is a coroutine that never waits, so one step runs it to completion, even inside an event loop.
         with _LOCK, request_scope(self.account, region):
             try:
-                handle_request("POST", "/", headers, body, {}).send(None)
+                _service().handle_request("POST", "/", headers, body, {}).send(None)
             except StopIteration as finished:
                 status, _, answer = finished.value
                 return status, answer

@@ -12,12 +12,12 @@ from cmkms.cli.options import OutputFormat
 from cmkms.cli.terminal import print_findings
 from cmkms.diagnosis.doctor.cluster import diagnose_cluster
 from tests.support.operator import Operator
-from tests.support.states import ALL_STATES, Cluster
+from tests.support.states import all_statuses
 
 
 def observe(replica, title):
     """Put a `FakeReplica` into the gallery's state with this title, and return what scripts see of it."""
-    replica.status = ALL_STATES[title](Cluster()).status()
+    replica.status = all_statuses()[title]
 
     def run(*words):
         return Operator(Path("/nowhere")).run(*words, "--http-addr", str(replica.address))

@@ -290,6 +290,7 @@ def _fill_caches():
 
 
 if __name__ == "__main__":
+    gc.disable()  # The imports leave next to no garbage.
     if source := sys.argv[2:]:
         sys.path[:0] = source
         _skips_teardown[0] = True
@@ -313,4 +314,5 @@ if __name__ == "__main__":
     with suppress(ImportError, AttributeError):
         _fill_caches()
     gc.freeze()
+    gc.enable()
     _serve(socket.socket(fileno=int(sys.argv[1])))

@@ -11,6 +11,7 @@ import httpx
 
 from judge.signer_process import CMKMS, environment, run_cmkms
 from tests.support.logged_process import Child
+from tests.support.plain_http import HTTP
 from tests.support.ports import free_port
 from tests.support.replica_processes import READY, eventually
 from tests.support.timeouts import wait_until
@@ -88,7 +89,7 @@ class Relay:
     def ready(self):
         """Return True if the relay is connected to the node and to a replica."""
         try:
-            return httpx.get(f"http://{self._http}/readyz").status_code == 200
+            return HTTP.get(f"http://{self._http}/readyz").status_code == 200
         except httpx.TransportError:
             return False
 
@@ -103,7 +104,7 @@ class Relay:
         return Child([*self.program, *self._arguments], log, environment())
 
     def replicas(self):
-        return httpx.get(f"http://{self._http}/status").json()["replicas"]
+        return HTTP.get(f"http://{self._http}/status").json()["replicas"]
 
     def wait_ready(self, seconds):
         wait_until(self.ready, seconds, "the relay is ready", self.logs)

@@ -1,5 +1,6 @@
 """A status for every state that an operator can meet, evaluated by the replica's own rules from the real messages."""
 
+from functools import cache
 from pathlib import PurePath
 
 from msgspec.structs import replace
@@ -603,3 +604,9 @@ STATES = {
 }
 """For each section of the gallery, the function that brings a `Cluster` into each state."""
 ALL_STATES = {title: apply for section in STATES.values() for title, apply in section.items()}
+
+
+@cache
+def all_statuses():
+    """Return the status in each state, by title."""
+    return frozendict({title: apply(Cluster()).status() for title, apply in ALL_STATES.items()})

@@ -9,7 +9,6 @@ from base64 import b64decode
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-import httpx
 import pytest
 from msgspec.structs import replace
 
@@ -26,6 +25,7 @@ from judge.values import MessageType, Time, Vote
 from tests.support.fake_rpc import serve
 from tests.support.moving_validator import VotingNode
 from tests.support.old_signers import HEIGHT, KEY, Chain
+from tests.support.plain_http import HTTP
 from tests.support.releases import NOW, fork
 from tests.support.timeouts import wait_until, within
 from tests.support.web_server import loop_in_a_thread
@@ -259,7 +259,7 @@ def test_key_servers_keep_their_master_key_publications_and_revocations(recordin
     run("kms-server", "wait", "--config", folder / "kms.toml", *TIMEOUT)
 
     for port in ports:
-        assert httpx.get(f"http://127.0.0.1:{port}/pubkey").json()["master_public_key"] == recording.facts["master_key"]
+        assert HTTP.get(f"http://127.0.0.1:{port}/pubkey").json()["master_public_key"] == recording.facts["master_key"]
     for app, expected in recording.facts["passwords"].items():
         assert password(recording, folder / f"{app}.pem") == expected
     for revoked in folder.glob("revoked/*.pem"):

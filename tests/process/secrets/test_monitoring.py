@@ -6,7 +6,6 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import httpx
 import pytest
 from msgspec.structs import replace
 
@@ -14,6 +13,7 @@ from cmkms.secrets import KMSClient
 from cmkms.secrets.config import DEV_CHAIN, TokenRules, read_service
 from cmkms.secrets.server.doctor import count_ready_and_needed, diagnose_servers
 from tests.support import fork_server
+from tests.support.plain_http import HTTP
 from tests.support.secrets.key_servers import holders, served
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -31,7 +31,7 @@ def urls(tmp_path_factory):
 
 
 def get(url):
-    return httpx.get(url, trust_env=False)
+    return HTTP.get(url)
 
 
 def test_server_without_a_share_is_alive_but_not_ready(urls):
@@ -92,7 +92,7 @@ def test_servers_without_the_issuers_keys_do_not_count(tmp_path):
 
 
 def test_requests_are_counted_and_every_metric_is_documented(urls):
-    assert httpx.post(f"{urls[0]}/secrets", content=b"{}", trust_env=False).status_code == 400
+    assert HTTP.post(f"{urls[0]}/secrets", content=b"{}").status_code == 400
     page = get(f"{urls[0]}/metrics").text
     assert 'cmkms_kms_requests_total{path="/secrets",result="refused"} 1.0' in page
     assert "cmkms_kms_shares_connected 1.0" in page

@@ -3,7 +3,6 @@
 import asyncio
 from itertools import permutations
 
-import httpx
 import pytest
 from msgspec.structs import replace
 
@@ -11,6 +10,7 @@ from cmkms.core.errors import DiskError, OperatorError
 from cmkms.secrets import KMSClient
 from cmkms.secrets.publications import Revocation
 from cmkms.secrets.server.published import PublishedReleases
+from tests.support.plain_http import HTTP
 from tests.support.secrets.publishing import (
     DEVELOPER,
     SUCCESSOR,
@@ -178,7 +178,7 @@ def test_starting_server_is_not_ready_but_serves_applications_without_a_develope
     for server in servers:
         server.catch_up.ready.clear()
     with connected(servers) as urls:
-        assert httpx.get(f"{urls[0]}/readyz", trust_env=False).status_code == 503
+        assert HTTP.get(f"{urls[0]}/readyz").status_code == 503
         assert KMSClient(urls).retrieve_secrets("test-app").app_private_key
 
 

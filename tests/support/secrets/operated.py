@@ -9,7 +9,6 @@ from functools import cache
 from itertools import count, product
 from typing import NamedTuple
 
-import httpx
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from nacl.public import PrivateKey
@@ -28,6 +27,7 @@ from cmkms.secrets.publications import publish
 from cmkms.secrets.server.key_server import Options, Server
 from cmkms.secrets.server.recovery_key import record_own_recovery_key
 from cmkms.signing.shares.epoch import split_key
+from tests.support.plain_http import HTTP
 from tests.support.secrets.key_servers import MASTER, FakeKeyServer, served
 
 APP = "shop"
@@ -75,7 +75,6 @@ class OperatedServer(ExitStack):
         self._server = Server(options, Home(self.home), Log())
         self._server.catch_up.ready.set()
         [self.url] = self.enter_context(served([self._server]))
-        self.http = self.enter_context(httpx.Client(base_url=self.url, trust_env=False))
         self.install(self.file)
 
     def write(self, file, name="new.toml"):
@@ -105,7 +104,7 @@ class OperatedServer(ExitStack):
     def publish(self, developer, *releases, more=""):
         new = publish(tables(releases) + more, next(self._numbers), seed(developer))
         fields = {name: getattr(new, name) for name in new.__struct_fields__}
-        return self.http.post("/releases", json=fields).is_success
+        return HTTP.post(f"{self.url}/releases", json=fields).is_success
 
     def ask(self, image, key):
         """Request the secrets as an application does."""
@@ -115,7 +114,7 @@ class OperatedServer(ExitStack):
         proof = {"image_digest": image, "public_key": public(key), "signature": to_base64(signature)}
         request = {"app_id": APP, "rsa_pubkey_tmp": to_base64(pem), "attest_time": now}
         request |= {"attestation_method": "challenge", "attestation": to_base64(json.dumps(proof).encode())}
-        response = self.http.post("/secrets", json=request)
+        response = HTTP.post(f"{self.url}/secrets", json=request)
         assert response.status_code in {200, 403, 404}
         return response.json()
 

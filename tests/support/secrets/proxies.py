@@ -4,20 +4,18 @@ import base64
 import hashlib
 import json
 
-import httpx
 from nacl.signing import SigningKey
 
 from cmkms.secrets.config import trial_seed
 from cmkms.secrets.encoding import signed_reply, to_base64
-
-_HTTP = httpx.Client(trust_env=False)
+from tests.support.plain_http import HTTP
 
 
 def forward(url):
     """Return a handler that proxies requests to `url`."""
 
     def answer(method, path, data):
-        reply = _HTTP.request(method, url + path, content=data)
+        reply = HTTP.request(method, url + path, content=data)
         return reply.status_code, reply.content, ("kms-signature", reply.headers.get("kms-signature", ""))
 
     return answer
@@ -27,7 +25,7 @@ def lying(url, node_id, lies):
     """Return a handler that proxies to `url`, falsifies the fields in `lies` and signs as server `node_id`."""
 
     def answer(method, path, data):
-        reported = _HTTP.request(method, url + path, content=data).json()
+        reported = HTTP.request(method, url + path, content=data).json()
         for name, lie in lies.items():
             if name in reported:
                 reported[name] = lie(reported) if callable(lie) else lie

@@ -10,7 +10,7 @@ from cmkms.problems import inclusion
 from tests.support.checks import observe
 from tests.support.fake_replica import FakeReplica
 from tests.support.reports import gauges_of
-from tests.support.states import ALL_STATES, RELAY, SPARE, STATES, Cluster
+from tests.support.states import ALL_STATES, RELAY, SPARE, STATES, Cluster, all_statuses
 
 PASSING = {
     "can_sign": True,
@@ -82,11 +82,12 @@ def test_probes_and_plain_wait_pass_during_a_halt(replica, title):
     assert passing_checks(replica, title) >= expected
 
 
-@pytest.mark.parametrize("title", ALL_STATES)
-def test_health_check_passes_only_while_votes_are_signed_or_none_is_due(title):
-    [chain] = ALL_STATES[title](Cluster()).status().chains
-    is_idle_by_right = chain.inclusion.state in {"not-due", "standby"}
-    assert not chain.verdict.passes_check or (chain.can_sign and (is_idle_by_right or not chain.inclusion.is_overdue))
+def test_health_check_passes_only_while_votes_are_signed_or_none_is_due():
+    for title, status in all_statuses().items():
+        [chain] = status.chains
+        if chain.verdict.passes_check:
+            assert chain.can_sign, title
+            assert chain.inclusion.state in {"not-due", "standby"} or not chain.inclusion.is_overdue, title
 
 
 def test_health_check_fails_without_rpc_if_nothing_was_signed_since_startup():

@@ -14,7 +14,7 @@ from tests.support.fake_replica import FakeReplica
 from tests.support.gallery import screen
 from tests.support.reports import gauges_of
 from tests.support.screens import unwrapped
-from tests.support.states import ALL_STATES, CHAIN, Cluster
+from tests.support.states import ALL_STATES, CHAIN, Cluster, all_statuses
 
 REFERENCE = Path(__file__).parents[3] / "docs/reference/REFERENCE.md"
 
@@ -53,8 +53,8 @@ def test_healthy_chain_has_nothing_to_explain(operator, served):
 
 
 def test_command_route_screen_and_metric_agree_in_every_state(operator, served):
-    for title, state in ALL_STATES.items():
-        served.status = status = state(Cluster()).status()
+    for title, status in all_statuses().items():
+        served.status = status
         body = json_status(operator, served)
         verdict = body["chains"][0]["verdict"]
         with urlopen(f"http://{served.address}/status", timeout=30) as response:

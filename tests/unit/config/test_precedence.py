@@ -71,6 +71,7 @@ def given(tmp_path, key, layers):
     if "flag" in layers:
         flags[key] = as_flag(key, layers["flag"])
     environ = {f"{layer}_{key.upper()}": layers[layer] for layer in ("CMKMS", "COMETKMS") if layer in layers}
+    (tmp_path / "config.toml").unlink(missing_ok=True)
     if "file" in layers:
         setting = next(setting for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS) if setting.key == key)
         (tmp_path / "config.toml").write_text(f"{key} = {show_toml(setting, (layers['file'],))}\n")
@@ -81,13 +82,12 @@ def test_cases_cover_all_settings():
     assert set(CASES) == {setting.key for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS) if setting.hint}
 
 
-@pytest.mark.parametrize(
-    ("key", "subset"),
-    [(key, subset) for key, case in CASES.items() for subset in SUBSETS if subset or case.default is not None],
-)
-def test_highest_precedence_source_wins(tmp_path, key, subset):
+@pytest.mark.parametrize("key", CASES)
+def test_highest_precedence_source_wins(tmp_path, key):
     case = CASES[key]
-    layers = {layer: case.values[LAYERS.index(layer)] for layer in subset}
-    flags, environ = given(tmp_path, key, layers)
-    expected = layers[subset[0]] if layers else case.default
-    assert case.seen(load_config(flags, environ)) == expected
+    for subset in SUBSETS:
+        layers = {layer: case.values[LAYERS.index(layer)] for layer in subset}
+        expected = layers[subset[0]] if layers else case.default
+        if expected is not None:
+            flags, environ = given(tmp_path, key, layers)
+            assert case.seen(load_config(flags, environ)) == expected, subset

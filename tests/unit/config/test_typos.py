@@ -91,18 +91,19 @@ PLACES += ["log_level = {}", "peer = 'b=h:1#{}=x'", "rpc = 'tcp://u:{}@h:x'", "r
 PLACES += ["{} = 1", "{}", "'{}'", "[vault]\nfallback = '{}'", "['{0}']\n['{0}']"]
 
 
-@pytest.mark.parametrize("secret", [KEY, LONG, "5f" * 32, "5F" * 64, " ".join(["abandon"] * 23 + ["art"])])
 @pytest.mark.parametrize("line", PLACES)
-def test_misplaced_secret_key_is_never_echoed(tmp_path, secret, line):
+def test_misplaced_secret_key_is_never_echoed(tmp_path, line):
     name = line.partition(" ")[0]
     kept = "".join(f"{line}\n" for line in GOOD.splitlines() if not line.startswith(f"{name} ="))
-    text = f"{kept}{line.format(secret)}" if line.startswith("[") else f"{line.format(secret)}\n{kept}"
-    (tmp_path / "config.toml").write_text(text)
-    try:
-        found = str(resolve_config(Flags(home=str(tmp_path)), {})[1])
-    except ConfigError as error:
-        found = str(error)
-    assert secret[:20] not in found
+    mnemonic = " ".join(["abandon"] * 23 + ["art"])
+    for secret in (KEY, LONG, "5f" * 32, "5F" * 64, mnemonic):
+        text = f"{kept}{line.format(secret)}" if line.startswith("[") else f"{line.format(secret)}\n{kept}"
+        (tmp_path / "config.toml").write_text(text)
+        try:
+            found = str(resolve_config(Flags(home=str(tmp_path)), {})[1])
+        except ConfigError as error:
+            found = str(error)
+        assert secret[:20] not in found
 
 
 @pytest.mark.parametrize(

@@ -2,14 +2,13 @@
 
 from collections import defaultdict
 
-import pytest
 from msgspec.structs import replace
 
 from cmkms.diagnosis.periods import Periods
 from cmkms.diagnosis.summary import summary
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.times import unix
-from tests.support.states import ALL_STATES, CHAIN, NOW, Cluster
+from tests.support.states import CHAIN, NOW, Cluster, all_statuses
 
 HEALTHY = Cluster().status()
 
@@ -28,12 +27,11 @@ class Replica:
         return observed
 
 
-@pytest.mark.parametrize("state", ALL_STATES)
-def test_period_starts_over_after_any_other_headline(state):
-    between = ALL_STATES[state](Cluster()).status()
-    status = Replica().observe(HEALTHY, between, HEALTHY, HEALTHY)
-    began = 10 if summary(between).outcome == "can-sign" else 30
-    assert unix(summary(status).since) == NOW + began
+def test_period_starts_over_after_any_other_headline():
+    for state, between in all_statuses().items():
+        status = Replica().observe(HEALTHY, between, HEALTHY, HEALTHY)
+        began = 10 if summary(between).outcome == "can-sign" else 30
+        assert unix(summary(status).since) == NOW + began, state
 
 
 def test_period_starts_over_after_misses_between_two_statuses():

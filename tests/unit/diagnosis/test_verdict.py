@@ -13,41 +13,39 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.verdict import Outcome
 from cmkms.problems import Verbatim, guards, host, inclusion
 from tests.support.reports import scrape
-from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, RELAY, SPARE, Cluster
+from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, RELAY, SPARE, Cluster, all_statuses
 
 
 def verdict_in(state, change=lambda cluster: cluster):
     return summary(change(ALL_STATES[state](Cluster())).status())
 
 
-@pytest.mark.parametrize("state", ALL_STATES)
-def test_readiness_and_metrics_render_the_verdict(state):
-    status = ALL_STATES[state](Cluster()).status()
-    verdict = summary(status)
-    metrics = scrape(Metrics([]), status).decode()
-    assert obstacles(status) == ([] if status.chains[0].can_sign else [f"{CHAIN}: {verdict.explanation}"])
-    assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{verdict.outcome}"}} 1.0' in metrics
-    assert not (verdict.tone == "bad" and verdict.passes_check)
+def test_readiness_and_metrics_render_the_verdict():
+    for state, status in all_statuses().items():
+        verdict = summary(status)
+        sample = f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{verdict.outcome}"}} 1.0'
+        assert obstacles(status) == ([] if status.chains[0].can_sign else [f"{CHAIN}: {verdict.explanation}"]), state
+        assert sample in scrape(Metrics([]), status).decode(), state
+        assert not (verdict.tone == "bad" and verdict.passes_check), state
 
 
-@pytest.mark.parametrize("state", ALL_STATES)
-def test_healthy_second_chain_does_not_change_the_advice(state):
-    status = ALL_STATES[state](Cluster()).status()
+def test_healthy_second_chain_does_not_change_the_advice():
     other = replace(Cluster().status().chains[0], chain_id="other-1")
-    both = summary(replace(status, chains=(other, *status.chains)))
-    alone = summary(status)
-    assert (both.advice, both.tone) == (alone.advice, alone.tone)
+    for state, status in all_statuses().items():
+        both = summary(replace(status, chains=(other, *status.chains)))
+        alone = summary(status)
+        assert (both.advice, both.tone) == (alone.advice, alone.tone), state
 
 
 GIVEN_PROBLEMS = {"Lost proposals", "The chain waits for a refused vote", "Slow votes"}
 """States whose ready-made problem does not pass through the code that would name the node, or is about no one node."""
 
 
-@pytest.mark.parametrize("state", [state for state in ALL_STATES if state not in GIVEN_PROBLEMS])
-def test_remedy_about_one_of_two_nodes_says_which(state):
-    verdict = summary(ALL_STATES[state](Cluster().node("away", SPARE).identified()).status())
-    if re.search(r"\b(the|that) node\b", verdict.advice, re.IGNORECASE):
-        assert RELAY in verdict.explanation or SPARE in verdict.explanation
+def test_remedy_about_one_of_two_nodes_says_which():
+    for state in sorted(ALL_STATES.keys() - GIVEN_PROBLEMS):
+        verdict = summary(ALL_STATES[state](Cluster().node("away", SPARE).identified()).status())
+        if re.search(r"\b(the|that) node\b", verdict.advice, re.IGNORECASE):
+            assert RELAY in verdict.explanation or SPARE in verdict.explanation, state
 
 
 @pytest.mark.parametrize(
@@ -125,11 +123,10 @@ def test_command_that_changes_the_cluster_is_advised_on_one_replica():
     assert summary(cluster.status()).advice == "Run `cmkms shares renew` on kms-3."
 
 
-@pytest.mark.parametrize("state", ALL_STATES)
-def test_doctor_gives_a_problem_the_code_of_the_verdict(state):
-    status = ALL_STATES[state](Cluster()).status()
-    codes = {finding.code for finding in diagnose_cluster(status) if finding.about == "signing"}
-    assert codes - {""} == {status.chains[0].verdict.code} - {""}
+def test_doctor_gives_a_problem_the_code_of_the_verdict():
+    for state, status in all_statuses().items():
+        codes = {finding.code for finding in diagnose_cluster(status) if finding.about == "signing"}
+        assert codes - {""} == {status.chains[0].verdict.code} - {""}, state
 
 
 def test_long_block_warns_but_passes_the_check():

@@ -12,7 +12,7 @@ from cmkms.common.reports import SignEvent
 from cmkms.diagnosis.summary import summary
 from cmkms.monitoring.on_chain import Block, Presence
 from cmkms.problems import Verbatim
-from tests.support.states import ALL_STATES, Cluster
+from tests.support.states import Cluster, all_statuses
 from tests.support.statuses import MISSING, found, judged, peer
 from tests.support.timeouts import within
 
@@ -62,8 +62,8 @@ async def test_own_count_of_misses_stands_in_for_the_chains(served):
 
 
 async def test_page_renders_the_verdict_in_every_state(served):
-    for state in ALL_STATES.values():
-        served.status = state(Cluster()).status()
+    for status in all_statuses().values():
+        served.status = status
         verdict = summary(served.status)
         text = (await served.client.get("/")).text
         assert f'class="{verdict.tone}" role="status">\n<h1>{verdict.outcome.words.capitalize()}</h1>' in text

@@ -96,17 +96,15 @@ def judge_reversed(observations, chains):
 
 
 @pytest.mark.parametrize("judged_by", [judge, judge_reversed])
-@pytest.mark.parametrize("name", FAULTY)
-def test_each_violation_is_detected_in_any_order(name, judged_by):
-    rule, observations = FAULTY[name]
-
-    assert rule in {violation.rule for violation in judged_by(observations, [CHAIN]).violations}
+def test_each_violation_is_detected_in_any_order(judged_by):
+    for name, (rule, observations) in FAULTY.items():
+        assert rule in {violation.rule for violation in judged_by(observations, [CHAIN]).violations}, name
 
 
 @pytest.mark.parametrize("judged_by", [judge, judge_reversed])
-@pytest.mark.parametrize("name", RIGHT)
-def test_unusual_but_correct_recordings_pass_in_any_order(name, judged_by):
-    assert judged_by(RIGHT[name], [CHAIN]).violations == []
+def test_unusual_but_correct_recordings_pass_in_any_order(judged_by):
+    for name, observations in RIGHT.items():
+        assert judged_by(observations, [CHAIN]).violations == [], name
 
 
 def test_every_rule_except_liveness_has_a_faulty_recording():

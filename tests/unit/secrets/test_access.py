@@ -12,6 +12,7 @@ from cmkms.secrets import KMSClient
 from cmkms.secrets.access import MAX_APPS_PER_REQUEST
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.server.audit import predict_access, verify_access
+from tests.support.plain_http import HTTP
 from tests.support.secrets.key_servers import holders, served
 from tests.support.secrets.operated import APP, CURRENT, LEAKED, File, OperatedServer, predicted, public, run, tables
 from tests.support.secrets.publishing import accept, configure, pinned_servers
@@ -100,7 +101,7 @@ def test_clients_copy_admits_nobody_but_revokes_nothing(server, restarts):
     assert (server.served(), "is suspended" in server.ask(*CURRENT[:2])["error"]) == ({}, True)
     for result in (server.wait(COPY), server.doctor(COPY), run(kms_server, "status", "--config", server.config)):
         assert (result.exit_code, "has no [developers] table" in result.output) == (1, True)
-    assert "cannot retrieve" in server.http.get("/").text
+    assert "cannot retrieve" in HTTP.get(server.url).text
     server.install(File("ann"))
     assert (server.served(), server.wait(File("ann")).exit_code) == ({CURRENT[:2]: "new"}, 0)
 
@@ -118,7 +119,7 @@ def test_leftover_releases_do_not_defeat_a_lock_out_and_stop_the_next_start(serv
         with pytest.raises(ConfigError, match="cmkms kms-client migrate"):
             command(file)
     server.install(file)
-    assert (server.served(), "file has releases" in server.http.get("/status").text) == ({}, True)
+    assert (server.served(), "file has releases" in HTTP.get(f"{server.url}/status").text) == ({}, True)
     assert KMSClient(config=server.config).get_pubkey()
     with pytest.raises(ConfigError, match="cmkms kms-client migrate"):
         server.restart()
@@ -153,7 +154,7 @@ def test_revocation_is_reported_with_a_way_back_that_works(server, files):
 
 def test_report_names_no_other_application_and_no_whole_key(server):
     for apps, private in (([], APP), ([APP], public("current")), ([APP], "VALUE")):
-        report = server.http.post("/access", json={"apps": apps, "nonce": "0" * 32}).raise_for_status()
+        report = HTTP.post(f"{server.url}/access", json={"apps": apps, "nonce": "0" * 32}).raise_for_status()
         assert private not in report.text
 
 

@@ -24,6 +24,7 @@ from cmkms.secrets import KMSClient, confidential_space
 from cmkms.secrets.config import trial_seed
 from cmkms.secrets.curve import G2, key_part
 from cmkms.secrets.encoding import to_base64
+from tests.support.plain_http import HTTP
 from tests.support.secrets.key_servers import MASTER, holders, served
 from tests.support.timeouts import within
 
@@ -224,7 +225,7 @@ def test_attestation_is_validated_and_refusal_gives_the_reason(operators, change
         request["attestation"] = request["attestation"]()
     if isinstance(request["attestation"], str) and "." in request["attestation"]:
         request["attestation"] = to_base64(request["attestation"].encode())
-    answer = httpx.post(f"{operators[0][0]}/secrets", content=json.dumps(request), trust_env=False)
+    answer = HTTP.post(f"{operators[0][0]}/secrets", content=json.dumps(request))
     assert answer.status_code == status, answer.text
     assert reason in answer.text
 
@@ -262,7 +263,7 @@ def test_signed_request_with_an_enormous_time_is_refused(operators):
     proof = to_base64(json.dumps(dict.fromkeys(("image_digest", "public_key", "signature"), "")).encode())
     request = {"app_id": "shop", "attestation_method": "challenge", "attestation": proof, "attest_time": 10**400}
     request["rsa_pubkey_tmp"] = to_base64(SEALING)
-    assert httpx.post(f"{operators[0][0]}/secrets", json=request, trust_env=False).status_code == 401
+    assert HTTP.post(f"{operators[0][0]}/secrets", json=request).status_code == 401
 
 
 def test_dishonest_server_is_tolerated_and_identified(tmp_path):
@@ -291,9 +292,9 @@ def test_unauthenticated_and_malformed_requests_are_refused(tmp_path, small_stac
     with pytest.raises(CmkmsError, match="cannot authenticate the key servers"):
         KMSClient(["https://kms.example"])
     with served(holders(tmp_path)) as urls:
-        stranger = httpx.post(f"{urls[0]}/dkg/share", content=bytes(100), trust_env=False)
+        stranger = HTTP.post(f"{urls[0]}/dkg/share", content=bytes(100))
         assert (stranger.status_code, "only for key servers" in stranger.text) == (401, True)
-        nested = httpx.post(f"{urls[0]}/secrets", content=b'{"a":' + b"[" * 200_000, trust_env=False)
+        nested = HTTP.post(f"{urls[0]}/secrets", content=b'{"a":' + b"[" * 200_000)
         assert (nested.status_code, nested.json()["error"]) == (400, "the request is nested too deeply")
         # A single server cannot vouch for the master public key.
         with pytest.raises(CmkmsError, match="2 are needed"):

@@ -3,7 +3,6 @@
 import base64
 import json
 
-import httpx
 import pytest
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -16,6 +15,7 @@ from cmkms.secrets.config import DEV_CHAIN, trial_seed
 from cmkms.secrets.curve import G2, combine, fits, key_part
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.key_server import Options, Server
+from tests.support.plain_http import HTTP
 from tests.support.secrets.key_servers import MASTER, holders, make_home, served
 
 SEALING = rsa.generate_private_key(65537, 2048)
@@ -60,7 +60,7 @@ def test_every_eigenx_client_version_retrieves_its_secrets(urls, version, read):
         simulated = {"AppID": "shop", "ImageDigest": f"sha256:{digest}", "IssuedAt": 1, "PublicKey": to_base64(pem)}
         proof = to_base64(json.dumps(simulated).encode())
         request = {"app_id": "shop", "attestation": proof, "rsa_pubkey_tmp": to_base64(pem)}
-        return httpx.post(f"{url}/secrets", json=request | version, trust_env=False)
+        return HTTP.post(f"{url}/secrets", json=request | version)
 
     parts = {}
     for number, url in enumerate(urls, 1):
@@ -74,7 +74,7 @@ def test_every_eigenx_client_version_retrieves_its_secrets(urls, version, read):
 
 
 def test_pubkey_response_includes_eigenx_field_names(urls):
-    reported = httpx.get(f"{urls[0]}/pubkey", trust_env=False).json()
+    reported = HTTP.get(f"{urls[0]}/pubkey").json()
     assert base64.b64decode(reported["masterPublicKey"]["CompressedBytes"]) == G2.base(MASTER)
     names = ("operatorAddress", "isActive", "commitments", "version")
     assert [reported[name] for name in names] == ["1", True, [], 1]
@@ -82,7 +82,7 @@ def test_pubkey_response_includes_eigenx_field_names(urls):
 
 
 def test_unauthenticated_app_sign_request_is_refused_with_explanation(urls):
-    refused = httpx.post(f"{urls[0]}/app/sign", json={"AppID": "shop", "AttestationTime": 0}, trust_env=False)
+    refused = HTTP.post(f"{urls[0]}/app/sign", json={"AppID": "shop", "AttestationTime": 0})
     assert (refused.status_code, "AppID alone does not authenticate" in refused.text) == (401, True)
 
 

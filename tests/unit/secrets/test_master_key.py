@@ -48,10 +48,11 @@ def kill_at_the_end(operators, server, left):
 
 @pytest.mark.parametrize("dies", ["1", *(pytest.param(server, marks=pytest.mark.slow) for server in "23")])
 def test_remaining_servers_agree_after_crash_during_resharing(tmp_path, dies):
-    operators, _ = started(tmp_path)
+    renew = 20
+    operators, _ = started(tmp_path, renew=renew)
     for last in range(10, 26):
         left = iter(range(last))
-        operators.until(lambda: operators.now % 60 < 1, 100)
+        operators.until(lambda: operators.now % renew < 1, 100)
         while dies in operators.live:
             operators.run(0.1, partial(kill_at_the_end, operators, dies, left))
         operators.run(5)

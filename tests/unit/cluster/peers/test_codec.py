@@ -212,12 +212,12 @@ def name_of(message):
     return type(message).__name__ if not isinstance(message, str) else ""
 
 
-@pytest.mark.parametrize(("message", "frame"), [*zip(MESSAGES, FRAMES, strict=True)], ids=name_of)
-def test_every_message_matches_released_wire_format(message, frame):
-    assert encode(message).hex() == frame
-    # Decoding puts multi-word text in quotes.
-    unquoted = repr(decode(bytes.fromhex(frame))).replace("'\"", "'").replace("\"'", "'")
-    assert unquoted == repr(message)
+def test_every_message_matches_released_wire_format():
+    for message, frame in zip(MESSAGES, FRAMES, strict=True):
+        assert encode(message).hex() == frame
+        # Decoding puts multi-word text in quotes.
+        unquoted = repr(decode(bytes.fromhex(frame))).replace("'\"", "'").replace("\"'", "'")
+        assert unquoted == repr(message)
 
 
 @pytest.mark.parametrize(
