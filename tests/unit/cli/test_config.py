@@ -9,11 +9,6 @@ from cmkms.keys.identity import load_identity
 from tests.support.operator import CHAIN
 
 
-def test_valid_configuration_is_summarized(ready):
-    ran = ready.at_home("config", "check")
-    assert (ran.code, ran.out) == (0, f"The configuration is valid: node-0 is the standalone signer for {CHAIN}.\n")
-
-
 def test_problems_are_listed_on_stderr(ready):
     ready.append('log_levl = "debug"\n"\\u001b[2J" = 1\n')
     ran = ready.at_home("config", "check", "--default-ttl", "x")

@@ -1,14 +1,6 @@
 """`cmkms explain`: what an operator finds by typing an event, a code or an everyday word."""
 
-import re
-
 import pytest
-
-
-def first_code(operator, typed):
-    said = operator.run("explain", "--", typed)
-    assert said.code == 0, said.err
-    return re.search(r"\((\S+)\)$", said.out.splitlines()[0])[1]
 
 
 @pytest.mark.parametrize(

@@ -39,3 +39,10 @@ def test_symlinked_guard_exits_with_code_2(ready):
     guard.symlink_to(guard.with_name("elsewhere"))
     ran = fork_server.run("start", "--home", str(ready.home), "--allow-unsafe-disk")
     assert (ran.returncode, "symbolic link" in ran.stderr) == (2, True)
+
+
+def test_replica_refuses_a_directory_that_others_can_write(ready):
+    ready.activate()
+    (ready.home / "data").chmod(0o777)
+    ran = fork_server.run("start", "--home", ready.home, "--allow-unsafe-disk")
+    assert (ran.returncode, f"chmod go-w {ready.home / 'data'}" in ran.stderr) == (2, True)

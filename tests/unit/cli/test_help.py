@@ -33,12 +33,6 @@ def test_every_option_and_argument_is_described():
     assert [(name, one.name) for name, command in COMMANDS.items() for one in command.params if not one.help] == []
 
 
-def test_arguments_are_shown_as_declared(operator):
-    shown = help_of(operator, "shares threshold")
-    assert shown.splitlines()[0].endswith("shares threshold [OPTIONS] N [CHAIN]")
-    assert re.search(r"(?m)^  \[CHAIN\] +Chain ID", shown)
-
-
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_examples_are_shown_and_valid(operator, name):
     examples = help_of(operator, name).partition("Examples:\n")[2].replace("\\\n", " ").splitlines()

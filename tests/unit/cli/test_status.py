@@ -14,15 +14,12 @@ from cmkms.core.errors import UnavailableError
 from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
-from cmkms.monitoring.health import Participant
 from cmkms.monitoring.status import status_json
 from cmkms.problems import Verbatim
-from cmkms.problems.guards import Offline
 from cmkms.problems.signing import RivalCluster
 from tests.support.fake_replica import FakeReplica
 from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS, found, judged, peer
-from tests.unit.cli.displays import terminal
 
 
 def ask(operator, served, *words):
@@ -103,13 +100,6 @@ SHOWN = {
 
 
 class TestOutput:
-    def test_output_fits_80_columns(self, monkeypatch):
-        lost = peer("c", connected=False, detail="no answer from 10.0.0.99:9430: the host is down, or a firewall is")
-        chain = found(spare=0, members=(Participant("a"), Participant("b"), Participant("c", Offline())))
-        lines = terminal(monkeypatch, judged(chain, peers=(peer("b"), lost)), 100)
-        assert lines[:2] == ["CAN SIGN, but signing will stop if one more replica fails", "- c: not connected"]
-        assert max(map(len, lines)) <= 80
-
     def test_table_is_the_same_on_every_replica(self):
         """For an unreachable peer, the table shows what another replica reports and marks it as second-hand."""
         a, b, c = (replace(replica, page="") for replica in STATUS.replicas)

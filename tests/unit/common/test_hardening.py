@@ -1,4 +1,4 @@
-"""The open file limit allows for the most chains that a replica may serve."""
+"""A hardened process leaks nothing through core dumps or its umask, and may open enough files for the most chains."""
 
 import re
 import resource
@@ -18,6 +18,20 @@ setrlimit(RLIMIT_NOFILE, (256, getrlimit(RLIMIT_NOFILE)[1]))
 harden_process()
 print(getrlimit(RLIMIT_NOFILE)[0])
 """
+PRIVACY_SCRIPT = """
+import ctypes, os, resource
+from cmkms.common.hardening import harden_process
+PR_GET_DUMPABLE = 3
+os.umask(0)
+resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
+harden_process()
+print(resource.getrlimit(resource.RLIMIT_CORE), ctypes.CDLL(None).prctl(PR_GET_DUMPABLE, 0, 0, 0, 0), oct(os.umask(0)))
+"""
+
+
+def test_hardening_disables_core_dumps_and_sets_private_umask():
+    printed = subprocess.check_output([sys.executable, "-c", PRIVACY_SCRIPT], text=True, timeout=within(15))
+    assert printed == "(0, 0) 0 0o77\n"
 
 
 def test_process_raises_its_limit_as_far_as_it_needs_and_may():

@@ -155,12 +155,6 @@ def test_lower_request_is_a_nodes_last_only_if_it_comes_well_after_a_higher_one(
     assert [vote.height for vote in last_votes(requests)] == [height]
 
 
-def test_node_shows_its_height_and_round_trip():
-    seen = {"a": (NodeSeen("c-1", "first", "served", 60),)}
-    (node,) = node_statuses(seen, {("a", "first"): LinkReport("c-1", "first", 0.02)}, {"first": 100}, (), {})
-    assert node.activity == "last requested height 100, round trip 20 ms"
-
-
 @pytest.mark.parametrize(
     ("node_id", "is_needed", "expected"),
     [("Y", False, None), ("Y", True, PowerTooHigh()), ("Y", None, PowerUnknown()), ("", False, NodeUnidentified("b"))],

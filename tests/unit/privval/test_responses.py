@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.core.votes.values import Proposal, SignedMsgType, Timestamp, Vote
+from cmkms.core.votes.values import Proposal, SignedMsgType, Vote
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     COMMON_RESPONSE_BYTES,
@@ -21,7 +21,6 @@ RESPONSES = {
     RequestKind.SIGN_VOTE: "signed_vote_response",
     RequestKind.SIGN_PROPOSAL: "signed_proposal_response",
 }
-LONGEST_TIME = Timestamp(-62_135_596_799, 999_999_999)
 
 
 def read_error(kind, answer):

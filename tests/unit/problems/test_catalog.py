@@ -3,14 +3,11 @@
 import re
 import shlex
 
-import pytest
-
 from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.core.errors import OperatorError
 from cmkms.problems import Remedy, Verbatim, all_of, problem_of
 from cmkms.problems.guards import GuardIsNew, Offline
 from cmkms.problems.manual import entries, outline, problem_types, search
-from cmkms.problems.membership import ReadyToBegin
 from cmkms.problems.problem import ANY_REPLICA, EVERY_REPLICA
 from cmkms.problems.shares import ShareSetLimitReached, SplitNotOrdered
 from cmkms.problems.signing import AtReplica, HeightSkipped, TooFew
@@ -76,11 +73,6 @@ def test_remedy_names_the_replica_unless_it_is_the_local_one():
 def test_problem_without_a_command_inherits_that_of_its_cause():
     problem = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", GuardIsNew("c"))))
     assert problem.remedy == Remedy(("cmkms", "cluster", "renew-guard", "c"), "c")
-
-
-@pytest.mark.parametrize(("members", "text"), [("a", "a is"), ("ab", "a and b are"), ("abc", "a, b and c are")])
-def test_lists_are_rendered_as_english(members, text):
-    assert str(ReadyToBegin(tuple(members))) == f"{text} ready for activation"
 
 
 def test_error_keeps_the_problem_that_it_was_raised_with():

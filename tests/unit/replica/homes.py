@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
-from cmkms.config.model import ChainConfig, HostPort, LogFormat, LogLevel, NodeConfig, OnOutage, Peer
+from cmkms.config.model import ChainConfig, NodeConfig, OnOutage
 from cmkms.core.guard.activation_marker import ExpectedGuard, render_expected_guard
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash, next_roster
 from cmkms.keys.file import write_key_file
@@ -60,19 +60,3 @@ def activated_home(folder):
     activated = ActivatedHome(config, marker_of(hashlib.sha256(identity.public_key).digest()))
     activated.mark(activated.marker)
     return activated
-
-
-def config_without_chains(folder):
-    """Return a configuration with no chains."""
-    return NodeConfig(
-        home=Home(folder),
-        id="node-0",
-        raft_addr=HostPort("127.0.0.1", 9430),
-        http_addr=HostPort("127.0.0.1", 0),
-        default_ttl_seconds=0.4,
-        peers=(Peer("node-0", HostPort("127.0.0.1", 9430)),),
-        chains=(),
-        log_level=LogLevel.DEBUG,
-        log_format=LogFormat.JSON,
-        allow_unsafe_disk=True,
-    )
