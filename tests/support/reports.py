@@ -1,10 +1,26 @@
-"""Build a replica's reports in one go, without an event loop."""
+"""Build a replica's reports in one go, without an event loop, and the records that they are made of."""
 
 from msgspec.structs import replace
 
+from cmkms.common.reports import SignEvent
 from cmkms.common.steps import finish
 from cmkms.diagnosis.verdict import conclude_chain, with_host_problems
 from cmkms.diagnosis.views.gauges import status_gauges
+from cmkms.monitoring.status import PeerGuardStatus
+
+_STEPS = {"proposal": 1, "prevote": 2, "precommit": 3}
+
+
+def sign_event(chain_id, kind, **fields):
+    """Return a request's outcome. By default, a node called "node" has had a nil vote signed in round 0."""
+    defaults = {"round": 0, "step": _STEPS[kind], "block_hash": b"", "who": "node", "result": "signed"}
+    return SignEvent(chain_id, kind, **defaults | fields)
+
+
+def peer_guard(chain_id, state, **fields):
+    """Return a peer's report of its guard, in which every number that is not given is 0."""
+    defaults = dict.fromkeys(("generation", "sequence", "height", "round", "step"), 0)
+    return PeerGuardStatus(chain_id, state, **defaults | fields)
 
 
 def conclude(replica, host_problems, findings):

@@ -5,7 +5,7 @@ from pathlib import PurePath
 
 from msgspec.structs import replace
 
-from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
+from cmkms.common.reports import KeyState, NodeSeen, Stage, Stall
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.diagnosis.periods import dated
 from cmkms.diagnosis.status.inclusion import unchecked
@@ -30,13 +30,13 @@ from cmkms.monitoring.health import Participant, absences
 from cmkms.monitoring.miss_causes import UNPROVEN, MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339, unix
 from cmkms.monitoring.verdict import NO_VERDICT
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS
 from cmkms.problems import Hinted, Verbatim, guards, host, inclusion, membership, network, restart, signing
-from tests.support.reports import conclude
+from tests.support.reports import conclude, peer_guard, sign_event
 
 NOW = unix("2026-12-21T03:00:00Z")
 RELEASE = "0.1.0"
@@ -67,7 +67,7 @@ class Cluster:
         self.peers = self.names[1:]
         self.majority = self.names[(size - 1) // 2 :]
         self._parts = {name: Participant(name) for name in self.names}
-        self._report = OnChain(HEIGHT - 1, HEIGHT - 2, 23, 10_000, 9_500, observed_at=ago(2))
+        self._report = OnChain(HEIGHT - 1, HEIGHT - 2, missed=23, window=10_000, may_miss=9_500, observed_at=ago(2))
         self._view = {}
         self._chain = {}
         self._found = {}
@@ -196,7 +196,7 @@ class Cluster:
         return self
 
     def refuse(self, reason, height, round_=0):
-        event = SignEvent(CHAIN, "prevote", height, round_, 2, b"", RELAY, "refused", reason)
+        event = sign_event(CHAIN, "prevote", height=height, round=round_, who=RELAY, result="refused", reason=reason)
         return self.asked(height).view(refused=event).stall()
 
     def included(self, height):
@@ -210,7 +210,8 @@ class Cluster:
         return self.unconfirmed(problem or inclusion.NoRecentVote(HEIGHT - 1), is_overdue=True).chain(signed_at=ago(95))
 
     def miss(self, cause, detail=""):
-        self.view(missing=Missing(15, None, False, cause, detail, ago(90))).stall()  # noqa: FBT003
+        missing = Missing(blocks=15, of_last=None, is_lower_bound=False, cause=cause, detail=detail, since=ago(90))
+        self.view(missing=missing).stall()
         self.on_chain(height=HEIGHT + 16, signed=0, missed=38)
         return self.chain(misses=(MissRun(HEIGHT + 1, HEIGHT + 15, cause, detail, ago(90)),))
 
@@ -235,7 +236,7 @@ class Cluster:
 
     def status(self):
         leader = self.names[len(self.names) > 1]
-        lease = LeaseStatus(leader, 7, 0.4) if self.peers else None
+        lease = LeaseStatus(leader, epoch=7, remaining_seconds=0.4) if self.peers else None
         peers = tuple(map(self._peer, self.peers))
         replica = NodeStatus("kms-0", RELEASE, 1_040_000, leader == "kms-0", leader, lease=lease, peers=peers)
         status = conclude(replace(replica, **self._replica), self._local, [self._findings()])
@@ -249,7 +250,9 @@ class Cluster:
 
     def _peer(self, name):
         state, height = self._guard(name)
-        guard = PeerGuardStatus(CHAIN, state, 1, 1, height, 0, 3, may_have_lost_votes=self._unverified)
+        guard = peer_guard(
+            CHAIN, state, generation=1, sequence=1, height=height, step=3, may_have_lost_votes=self._unverified
+        )
         peer = PeerStatus(
             name, "", connected=True, since="", release=RELEASE, guards=(guard,), round_trip_seconds=0.0012
         )
@@ -311,7 +314,7 @@ class Cluster:
             NO_VERDICT,
             connections=tuple(self._connection(*node) for node in self._nodes.items()),
             nodes=with_faults(nodes, [one for one in self._warnings if isinstance(one, inclusion.SpareNodeFails)]),
-            last_signed=LastSigned(HEIGHT, 0, 3, "", ""),
+            last_signed=LastSigned(HEIGHT, round=0, step=3, signature="", signbytes=""),
             signed_at=ago(1.2),
             on_chain=self._report,
             roster=RosterStatus(1, tuple(self.names), len(self.majority)),
@@ -439,7 +442,7 @@ STATES = {
             inclusion.SpareNodeUnsteady(SPARE)
         ),
         "A spare node that keeps restarting": lambda c: c.node("served", SPARE).warn(
-            inclusion.SpareNodeRestarts(SPARE, 3, 5)
+            inclusion.SpareNodeRestarts(SPARE, count=3, minutes=5)
         ),
         "A replica that does not reach the spare node": lambda c: c.node("served", SPARE).warn(
             inclusion.NodeUnreached(SPARE, ("kms-2",))
@@ -500,7 +503,7 @@ STATES = {
         "This replica is new, and a peer is down": lambda c: c.inactive().stop("kms-2"),
         "This replica was replaced": _turned_away,
         "This replica was removed": lambda c: c.hold(guards.ReplicaRemoved(tuple(c.peers), CHAIN)).chain(
-            roster=RosterStatus(2, tuple(c.peers), 2)
+            roster=RosterStatus(number=2, members=tuple(c.peers), together=2)
         ),
     },
     "Waiting for proof": {
@@ -543,7 +546,7 @@ STATES = {
         "A node in an earlier round": lambda c: (
             c.refuse("regression", HEIGHT)
             .view(passed=HRS(HEIGHT, 3, Step.PREVOTE))
-            .chain(last_signed=LastSigned(HEIGHT, 3, 2, "", ""))
+            .chain(last_signed=LastSigned(HEIGHT, round=3, step=2, signature="", signbytes=""))
         ),
         "A node below the starting height": lambda c: (
             c.refuse("sealed", HEIGHT).view(passed=end_of(HEIGHT + 19)).chain(last_signed=None, signed_at="")

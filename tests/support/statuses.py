@@ -20,9 +20,9 @@ from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus
 from cmkms.monitoring.verdict import NO_VERDICT
-from tests.support.reports import conclude
+from tests.support.reports import conclude, peer_guard
 
 _MEMBERS = tuple(map(Participant, "abc"))
 _FACTS = ChainStatus(
@@ -35,10 +35,10 @@ _FACTS = ChainStatus(
         ConnectionStatus("tcp://10.0.0.20:26659", "connected", "", requests=61),
         ConnectionStatus("unix:///run/n.sock", "dialling", "", detail="no such socket"),
     ),
-    last_signed=LastSigned(20, 0, 3, "//8=", "6E0802AB"),
+    last_signed=LastSigned(height=20, round=0, step=3, signature="//8=", signbytes="6E0802AB"),
     refusals={"conflict": 2},
     inclusion=Inclusion("included", "block 19 has this validator's precommit", 19),
-    nodes=(ValidatorNode("tcp://10.0.0.20:26659", ("a",), 0.012, 20),),
+    nodes=(ValidatorNode("tcp://10.0.0.20:26659", ("a",), round_trip_seconds=0.012, last_height=20),),
     timeline={Stage.NODE_LINK: 0.012, Stage.DISK: 0.001},
     served=1,
     spare=1,
@@ -49,7 +49,7 @@ _FACTS = ChainStatus(
 
 def peer(name, **changed):
     """Return the status of a connected and active peer, with the fields in `changed` overridden."""
-    guards = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2),)
+    guards = (peer_guard("testnet-1", "armed", generation=1, sequence=60, height=20, step=2),)
     values = {
         "id": name,
         "address": f"10.0.0.{ord(name)}:9430",
@@ -71,7 +71,7 @@ _REPLICA = NodeStatus(
     leader_id="b",
     leader_addr="10.0.0.98:9430",
     term=7,
-    lease=LeaseStatus("b", 7, 0.25),
+    lease=LeaseStatus("b", epoch=7, remaining_seconds=0.25),
     peers=(peer("b"), peer("c")),
 )
 
@@ -99,7 +99,7 @@ STATUS = judged()
 _SINCE = "2026-12-21T08:00:00.000Z"
 MISSED = found(
     missing=Missing(70, None, is_lower_bound=False, cause=MissCause.NODE_SILENT, detail="", since=_SINCE),
-    misses=(MissRun(21, 90, MissCause.NODE_SILENT, "", _SINCE),),
+    misses=(MissRun(first=21, last=90, cause=MissCause.NODE_SILENT, detail="", since=_SINCE),),
     on_chain=OnChain(height=91, missed=70, window=100, may_miss=95),
     rpc=(RpcStatus("rpc 1 (http://10.0.0.30:26657)", is_up=True),),
 )

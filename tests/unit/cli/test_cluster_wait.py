@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.keys.state_file import SignState, render_state
-from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.problems import Verbatim
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.support.operator import replace_in
+from tests.support.reports import peer_guard
 from tests.support.statuses import CHAIN, STATUS, found, judged, peer
 from tests.support.votes import KEY, precommit
 
@@ -62,7 +62,7 @@ MISSING = [
     (peer("c", connected=False), "c: not connected"),
     (peer("c", guards=()), "c: guard for testnet-1: unknown"),
     (
-        peer("c", guards=(PeerGuardStatus("testnet-1", "unborn", 0, 0, 0, 0, 0),)),
+        peer("c", guards=(peer_guard("testnet-1", "unborn"),)),
         "c: guard for testnet-1: not activated",
     ),
 ]
@@ -99,7 +99,7 @@ def test_accepts_state_file_of_chain_whose_id_ends_in_a_key_number(operator, ser
     assert operator.at_home("cluster", "wait", "--http-addr", str(served.address), "--timeout", "1").code == 0
 
 
-INACTIVE_GUARD = PeerGuardStatus("new-1", "unborn", 0, 0, 0, 0, 0)
+INACTIVE_GUARD = peer_guard("new-1", "unborn")
 [INACTIVE] = judged(
     found(chain_id="new-1", guard=replace(CHAIN.guard, state="unborn"), obstacle=Verbatim("not activated"))
 ).chains

@@ -32,7 +32,7 @@ def test_status_states_the_condition(kind):
 
 
 def test_repeated_confirmation_states_the_condition_for_the_confirmed_height():
-    assert CONDITION in str(NodeGaveUpBeforeConfirmation("c-1", 12, 9))
+    assert CONDITION in str(NodeGaveUpBeforeConfirmation("c-1", height=12, confirmed=9))
 
 
 @pytest.mark.parametrize("page", ["INCIDENTS", "OPERATING", "SAFETY"])

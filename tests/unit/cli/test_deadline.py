@@ -51,7 +51,7 @@ def test_time_at_a_prompt_does_not_count(clock, monkeypatch):
 def test_pass_over_many_chains_is_cut_short_and_shows_progress(clock, capsys):
     deadline = Deadline(3)
     with pytest.raises(UnavailableError, match=r"timed out after 3 s: checking chain 13 of 250\. Run it again"):
-        deadline.wait_for(lambda: visit(deadline, clock, 250, 0.25), "Run it again")
+        deadline.wait_for(lambda: visit(deadline, clock, chains=250, seconds_each=0.25), "Run it again")
     assert capsys.readouterr().err.splitlines() == ["checking chain 5 of 250", "checking chain 9 of 250"]
 
 
@@ -59,7 +59,7 @@ def test_timeout_keeps_the_reason_from_the_last_complete_pass(clock):
     deadline = Deadline(3)
 
     def attempt():
-        visit(deadline, clock, 4, 0.1)
+        visit(deadline, clock, chains=4, seconds_each=0.1)
         raise NotYetError("kms-2 is offline")
 
     with pytest.raises(UnavailableError, match="timed out after 3 s: kms-2 is offline"):
@@ -68,7 +68,7 @@ def test_timeout_keeps_the_reason_from_the_last_complete_pass(clock):
 
 def test_zero_timeout_still_makes_one_complete_silent_attempt(clock, capsys):
     deadline = Deadline(0)
-    deadline.wait_for(lambda: visit(deadline, clock, 3, 0.25))
+    deadline.wait_for(lambda: visit(deadline, clock, chains=3, seconds_each=0.25))
     assert (clock.now, capsys.readouterr().err) == (0.75, "")
 
 

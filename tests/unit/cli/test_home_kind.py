@@ -34,7 +34,7 @@ def test_other_services_refuse_a_replicas_home(ready, command):
 
 def test_relay_or_key_server_home_is_refused(operator, tmp_path):
     assert operator.at_home("relay", *RELAY, "--pub-key", PUB_KEY, "--save").code == 0
-    entry(Options(1, 1, tmp_path / "keys"), "http://127.0.0.1:1")
+    entry(Options(node_id=1, chain_id=1, home=tmp_path / "keys"), "http://127.0.0.1:1")
     for words in (["key", "generate"], ["init"], ["start"], ["history"], ["identity", "show"]):
         for home, what in ((operator.home, "relay"), (tmp_path / "keys", "key server")):
             ran = operator.run(*words, "--home", str(home))

@@ -193,9 +193,11 @@ keys: [{chain_ids: [one], backend: pkcs11, module: /hsm.so, token_label: cmkms, 
 @pytest.mark.parametrize(
     ("name", "text", "key", "token"),
     [
-        ("tmkms.toml", YUBIHSM, "id=%01%02", "YubiHSM"),
-        ("kms.yaml", COSMOS, "validator", "cmkms"),
-        ("kms.yaml", COSMOS.replace("token_label: cmkms", "slot: 0"), "validator", None),
+        pytest.param("tmkms.toml", YUBIHSM, "id=%01%02", "YubiHSM", id="YubiHSM of tmkms"),
+        pytest.param("kms.yaml", COSMOS, "validator", "cmkms", id="token by label"),
+        pytest.param(
+            "kms.yaml", COSMOS.replace("token_label: cmkms", "slot: 0"), "validator", None, id="token by slot"
+        ),
     ],
 )
 def test_key_in_supported_hsm_stays_there(operator, tmp_path, name, text, key, token):

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
+from cmkms.common.reports import NodeSeen, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.diagnosis.status.obstacles import ChainView
 from cmkms.diagnosis.summary import summary
@@ -12,11 +12,11 @@ from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.problems import Verbatim
 from cmkms.problems.guards import Offline
 from cmkms.problems.manual import remedy_for
 from cmkms.problems.signing import Jailed, RivalCluster, TooFew
+from tests.support.reports import peer_guard, sign_event
 from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, MISSED, MISSING, STATUS, evaluate_chain, found, judged, peer
 from tests.unit.cli.displays import page
@@ -74,7 +74,7 @@ def test_worse_news_comes_first(changed, verdict):
 def test_lost_quorum_is_remedied_with_the_command_for_the_missing_replica():
     parts = (Participant("a"), *(Participant(name, Offline(), is_offline=True) for name in "bc"))
     missing = replace(MISSING.missing, cause=MissCause.NO_QUORUM)
-    status = judged(found(MISSING, obstacle=TooFew(2, 3, ()), members=parts, missing=missing))
+    status = judged(found(MISSING, obstacle=TooFew(needed=2, members=3, lacking=()), members=parts, missing=missing))
     assert summary(status).advice.startswith("Run `sudo systemctl start cmkms` on b and c")
 
 
@@ -89,7 +89,9 @@ def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
     parts = tuple(Participant(name, guard) for name in "abc")
     stall = Stall(Stage.VERIFICATION, "rpc 1 is not responding")
     chain = evaluate_chain(ChainView(parts, 2, leader="b", is_able=False, stall=stall))
-    unverified = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2, may_have_lost_votes=True),)
+    unverified = (
+        peer_guard("testnet-1", "armed", generation=1, sequence=60, height=20, step=2, may_have_lost_votes=True),
+    )
     status = replace(STATUS, chains=(chain,), peers=(peer("b", guards=unverified),))
     assert summary(status).reasons[0].endswith("rpc 1 is not responding")
     assert summary(status).advice == remedy_for("missed-verification")
@@ -135,10 +137,20 @@ def test_nodes_round_trip_and_height_are_shown_everywhere(operator, served):
 @pytest.mark.parametrize(
     ("cause", "changed", "entry"),
     [
-        (MissCause.VERIFICATION, {}, "verification-pending"),
-        (MissCause.VERIFICATION, {"sentries": (Verbatim("it is down"),)}, "missed-verification"),
-        (MissCause.NO_NODE, {"served": 0}, "no-node"),
-        (MissCause.NO_NODE, {"served": 0, "nodes": (replace(CHAIN.nodes[0], is_relay=True),)}, "no-relay"),
+        pytest.param(MissCause.VERIFICATION, {}, "verification-pending", id="sentries work"),
+        pytest.param(
+            MissCause.VERIFICATION,
+            {"sentries": (Verbatim("it is down"),)},
+            "missed-verification",
+            id="a sentry is down",
+        ),
+        pytest.param(MissCause.NO_NODE, {"served": 0}, "no-node", id="node without a relay"),
+        pytest.param(
+            MissCause.NO_NODE,
+            {"served": 0, "nodes": (replace(CHAIN.nodes[0], is_relay=True),)},
+            "no-relay",
+            id="node behind a relay",
+        ),
     ],
 )
 def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed, entry):
@@ -155,6 +167,6 @@ def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed,
     ],
 )
 def test_reset_above_height_1_needs_a_current_sentry_far_below_the_watermark(report, code):
-    refused = SignEvent("c-1", "prevote", 31, 0, 2, b"", "node", "refused", "regression")
+    refused = sign_event("c-1", "prevote", height=31, result="refused", reason="regression")
     view = ChainView((Participant("a"),), 1, passed=HRS(5000, 0, Step.PRECOMMIT), refused=refused)
     assert evaluate_chain(replace(view, standing=report, newest_signed=report.newest_signed)).verdict.code == code

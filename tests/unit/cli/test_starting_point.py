@@ -109,7 +109,7 @@ def test_state_at_height_0_proves_nothing(tmp_path):
 
 
 def test_never_signed_warns_on_an_established_chain():
-    assert find(history(requested_height=1), [], None, never_signed=True).initial == NEVER_SIGNED
+    assert find(history(requested_height=1), source=[], above=None, never_signed=True).initial == NEVER_SIGNED
     assert warnings(history(requested_height=400), never_signed=True) == {StartWarning.TOO_LOW}
 
 
@@ -118,7 +118,7 @@ def test_never_signed_warns_on_an_established_chain():
 @pytest.mark.parametrize("never_signed", [False, True])
 def test_only_the_operators_word_starts_a_guard_without_proof(tmp_path, requested, latest_block, never_signed):
     now = history(requested_height=requested, latest_block=latest_block, has_rpc=True, rpc_responds=True)
-    point = find(now, [], None, never_signed=never_signed)
+    point = find(now, source=[], above=None, never_signed=never_signed)
     assert not watermark_defect(point.initial, GOLDEN_CHAIN)
     assert never_signed or not point.warnings
     with closing(open_alone(make_guard_files(tmp_path / "home"), Disk(), word=point.initial)) as guard:

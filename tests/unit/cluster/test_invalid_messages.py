@@ -46,10 +46,10 @@ def test_acknowledgment_from_another_term_neither_renews_lease_nor_commits():
     for name in NAMES[1:3]:
         alone.received(name, encode(GrantVote(1)))
     for term in (0, 2):
-        alone.received("node-1", encode(Acknowledge(term, 100.0, 3, reset=False, success=True)))
+        alone.received("node-1", encode(Acknowledge(term, sent=100.0, next_index=3, reset=False, success=True)))
     alone.tick()
     assert (alone.leads, alone._raft.raftCommitIndex) == (False, 1)
-    alone.received("node-1", encode(Acknowledge(1, 100.0, 3, reset=False, success=True)))
+    alone.received("node-1", encode(Acknowledge(term=1, sent=100.0, next_index=3, reset=False, success=True)))
     alone.tick()
     assert (alone.leads, alone._raft.raftCommitIndex) == (True, 2)
 

@@ -22,22 +22,28 @@ def lines(text):
 @pytest.mark.parametrize(
     ("before", "command", "now", "expected"),
     [
-        ("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2", "a@1 b@2 c@3"),
-        ("a@1 b@2", "a@1", "a@1 b@2", "a@1"),
-        ("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2 d@4", "a@1 b@2 c@3 d@4"),
-        ("a@1 b@2", "a@1 b@2 c@3", "a@1", "a@1 c@3"),
-        ("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2 c@9", "a@1 b@2 c@9"),
-        ("a@1 b@2", "a@1 b@5", "a@1 b@2", "a@1 b@5"),
-        ("a@1 b@2", "a@1 b@5", "a@1 b@7", "a@1 b@7"),
+        pytest.param("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2", "a@1 b@2 c@3", id="command adds"),
+        pytest.param("a@1 b@2", "a@1", "a@1 b@2", "a@1", id="command removes"),
+        pytest.param("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2 d@4", "a@1 b@2 c@3 d@4", id="both add"),
+        pytest.param("a@1 b@2", "a@1 b@2 c@3", "a@1", "a@1 c@3", id="command adds, edit removes"),
+        pytest.param("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2 c@9", "a@1 b@2 c@9", id="both add the same replica"),
+        pytest.param("a@1 b@2", "a@1 b@5", "a@1 b@2", "a@1 b@5", id="command moves"),
+        pytest.param("a@1 b@2", "a@1 b@5", "a@1 b@7", "a@1 b@7", id="both move"),
         # A removed replica stays removed unless its fingerprint changes.
-        ("a@1 b@2", "a@1", "a@1 b@7", "a@1"),
-        (f"a@1 b@2#{OLD}", "a@1", f"a@1 b@2#{NEW}", f"a@1 b@2#{NEW}"),
+        pytest.param("a@1 b@2", "a@1", "a@1 b@7", "a@1", id="removed, then moved"),
+        pytest.param(f"a@1 b@2#{OLD}", "a@1", f"a@1 b@2#{NEW}", f"a@1 b@2#{NEW}", id="removed, then recreated"),
         # A fingerprint set by a command is kept until the operator writes a different one.
-        (f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", f"a@1 b@7#{OLD}", f"a@1 b@7#{NEW}"),
-        (f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", "a@1 b@2", f"a@1 b@2#{NEW}"),
-        (f"a@1 b@2#{OLD}", f"a@1 b@2#{OLD} c@3", "a@1 b@2", "a@1 b@2 c@3"),
-        (f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", f"a@1 b@2#{OTHER}", f"a@1 b@2#{OTHER}"),
-        ("a@1 b@2", f"a@1 b@2#{NEW}", "a@1 b@2", f"a@1 b@2#{NEW}"),
+        pytest.param(
+            f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", f"a@1 b@7#{OLD}", f"a@1 b@7#{NEW}", id="new fingerprint, then moved"
+        ),
+        pytest.param(
+            f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", "a@1 b@2", f"a@1 b@2#{NEW}", id="new fingerprint, then omitted"
+        ),
+        pytest.param(f"a@1 b@2#{OLD}", f"a@1 b@2#{OLD} c@3", "a@1 b@2", "a@1 b@2 c@3", id="old fingerprint omitted"),
+        pytest.param(
+            f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", f"a@1 b@2#{OTHER}", f"a@1 b@2#{OTHER}", id="both change the fingerprint"
+        ),
+        pytest.param("a@1 b@2", f"a@1 b@2#{NEW}", "a@1 b@2", f"a@1 b@2#{NEW}", id="first fingerprint"),
     ],
 )
 def test_manual_edits_are_merged_line_by_line(before, command, now, expected):

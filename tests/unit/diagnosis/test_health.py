@@ -3,7 +3,7 @@
 import pytest
 from msgspec import structs
 
-from cmkms.common.reports import NodeSeen, SignEvent
+from cmkms.common.reports import NodeSeen
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.diagnosis.status import obstacles
 from cmkms.diagnosis.status.obstacles import NIL_HEIGHTS, ChainView
@@ -28,6 +28,7 @@ from cmkms.problems.signing import (
     TooFew,
     UnansweredWithoutReplica,
 )
+from tests.support.reports import sign_event
 from tests.support.statuses import CHAIN, evaluate_chain
 
 
@@ -80,7 +81,7 @@ def test_can_sign_with_expected_fault_tolerance(view, spare, prospects):
     assert chain.prospects.startswith(prospects)
 
 
-TOO_FEW = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", Offline())))
+TOO_FEW = TooFew(needed=2, members=3, lacking=(AtReplica("b", Offline()), AtReplica("c", Offline())))
 UNSIGNED = [
     ("it has yet to begin", ChainView(parts, 2, precondition=Inactive(), is_able=False), Inactive()),
     (
@@ -100,7 +101,7 @@ UNSIGNED = [
     (
         "too few shares",
         ChainView((A, GONE, Participant("b", key=NoShare())), 2, shared=True, is_able=False),
-        TooFew(2, 3, (AtReplica("c", Offline()), AtReplica("b", NoShare()))),
+        TooFew(needed=2, members=3, lacking=(AtReplica("c", Offline()), AtReplica("b", NoShare()))),
     ),
 ]
 
@@ -182,7 +183,7 @@ ASKED = [
     (SEALED, 30, "sealed", StartsLater(45, 30)),
     (SEALED, 45, "conflict", None),
     (SIGNED_UP_TO, 30, "regression", NodeBehind(30, 44)),
-    (SIGNED_UP_TO, 1, "regression", ChainReset("c-1", 1, 44)),
+    (SIGNED_UP_TO, 1, "regression", ChainReset("c-1", asked=1, signed=44)),
     (SIGNED_UP_TO, 44, "regression", None),
     (SIGNED_UP_TO, 20_000_000, "ceiling", NodeTooHigh(20_000_000, 44)),
 ]
@@ -190,7 +191,7 @@ ASKED = [
 
 @pytest.mark.parametrize(("passed", "height", "reason", "why"), ASKED)
 def test_reason_for_refusal_is_shown(passed, height, reason, why):
-    refused = SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "refused", reason)
+    refused = sign_event("c-1", "prevote", height=height, result="refused", reason=reason)
     assert find_obstacles(ChainView(parts, 2, passed=passed, refused=refused)).obstacle == why
 
 

@@ -78,7 +78,7 @@ def test_proposals_lost_in_maintenance_warn_only_once_another_is_lost(sampler):
     (chain,) = sampler.lone.replica.keys.values()
 
     def warns_after_losing(*heights):
-        lost = dict.fromkeys(heights, Block(Presence.SIGNED, 1, None, lost_turn=True))
+        lost = dict.fromkeys(heights, Block(Presence.SIGNED, round=1, time=None, lost_turn=True))
         ports.recent.blocks[chain.chain_id].observe(lost, now=0.0, max_age=60.0)
         sampler.sample(1)
         found = ChainStatuses(ports.recent, ports.environment).find(chain, None)

@@ -5,19 +5,19 @@ import threading
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
 from cmkms.diagnosis.status.inclusion import LONG_BLOCK_SECONDS, Observations, evaluate_inclusion
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.nodes.rpc_observer import Standstill
 from cmkms.problems import Verbatim
+from tests.support.reports import sign_event
 from tests.support.timeouts import within
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, node
 
 NOW = 1e9
 MAX_AGE = 10.0
 AT_TIP = OnChain(height=99)
-PREVOTE = SignEvent("c-1", "prevote", 100, 1, 2, b"", "node", "signed")
+PREVOTE = sign_event("c-1", "prevote", height=100, round=1)
 REFUSED = replace(PREVOTE, result="refused", reason="conflict")
 UPGRADE = {"at": (99, 0), "step": 8}
 IDLE = {"at": (100, 0), "step": 2, "own": True, "others": 3}
@@ -38,7 +38,7 @@ def evaluate(*polls, report=AT_TIP, standstills=(), vote=None, other_vote=None, 
 
 @pytest.mark.parametrize("skew", [0, 90, -90])
 def test_new_final_commit_is_evidence_for_a_few_blocks_whatever_the_clock(skew):
-    polls = signed(90, 95, NOW + skew - 3), signed(90, 98, NOW + skew)
+    polls = signed(first=90, last=95, newest_at=NOW + skew - 3), signed(first=90, last=98, newest_at=NOW + skew)
     assert evaluate(*polls, after=9).text == "block 98 has this validator's precommit"
     assert evaluate(*polls, after=11).state == "unconfirmed"
 
@@ -48,7 +48,7 @@ def test_new_final_commit_is_evidence_for_a_few_blocks_whatever_the_clock(skew):
     [
         pytest.param((), {"report": None}, id="nothing polled"),
         pytest.param((), {"report": OnChain(trouble="down")}, id="sentry down"),
-        pytest.param((signed(90, 98, NOW - 60),), {}, id="old block at startup"),
+        pytest.param((signed(first=90, last=98, newest_at=NOW - 60),), {}, id="old block at startup"),
         pytest.param([signed(90, tip, NOW - 158 + tip) for tip in (98, 96, 98)], {}, id="alternating backends"),
         pytest.param(({98: Block(Presence.SIGNED, 0, NOW, is_hearsay=True)},), {}, id="a peer's word"),
         pytest.param((signed(90, 95), signed(90, 98)), {"vote": replace(PREVOTE, height=150)}, id="lagging sentry"),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, SignEvent
+from cmkms.common.reports import LinkReport, ListedNode, NodeSeen
 from cmkms.diagnosis.status.nodes import last_votes, lock_problem, node_statuses, without_lost_races
 from cmkms.diagnosis.status.spare_nodes import relay_problems, shared_addresses, spare_node_problems
 from cmkms.monitoring.chain_status import ValidatorNode
@@ -25,6 +25,7 @@ from cmkms.problems.inclusion import (
     SpareNodeUnsteady,
     SpareNodeVotesNil,
 )
+from tests.support.reports import sign_event
 
 DOWN = [SpareNodeDown("spare")]
 IDLE = [SpareNodeIdle("spare")]
@@ -48,7 +49,7 @@ CASES = {
     "dropped out three times": ("served", 1, Absence(12, dropouts=3), []),
     "quick crash loop": ("served", 1, Absence(12, dropouts=4), IDLE),
     "restarted twice, without missing a vote": ("served", 1, Absence(restarts=2), []),
-    "keeps restarting": ("served", 1, Absence(restarts=3), [SpareNodeRestarts("spare", 3, 5)]),
+    "keeps restarting": ("served", 1, Absence(restarts=3), [SpareNodeRestarts("spare", count=3, minutes=5)]),
     "briefly behind": ("served", 600, Absence(29), []),
     "behind or hung": ("served", 600, Absence(30), IDLE),
     "briefly votes nil": ("served", 600, Absence(29, Weakness.NIL_PREVOTE), []),
@@ -138,10 +139,10 @@ def test_two_relays_at_one_address_are_reported(peer_id, served_by, expected):
 @pytest.mark.parametrize(("winner", "kept"), [("served", 1), ("away", 2)])
 def test_lost_race_matters_only_once_the_winner_is_gone(winner, kept):
     events = (
-        SignEvent("c-1", "prevote", 10, 1, 2, b"", "first", "signed"),
-        SignEvent("c-1", "prevote", 10, 0, 2, b"", "spare", "refused", "other_node"),
+        sign_event("c-1", "prevote", height=10, round=1, who="first"),
+        sign_event("c-1", "prevote", height=10, who="spare", result="refused", reason="other_node"),
     )
-    requests = [CompletedRequest(0.0, "a", event, 0.0) for event in events]
+    requests = [CompletedRequest(when=0.0, at="a", event=event, waited=0.0) for event in events]
     seen = {"a": (NodeSeen("c-1", "first", winner, 60), NodeSeen("c-1", "spare", "served", 60))}
     assert without_lost_races(requests, seen) == requests[:kept]
 
@@ -149,7 +150,7 @@ def test_lost_race_matters_only_once_the_winner_is_gone(winner, kept):
 @pytest.mark.parametrize(("seconds", "height"), [(2.0, 5), (2.1, 4)], ids=["late copy", "restored node"])
 def test_lower_request_is_a_nodes_last_only_if_it_comes_well_after_a_higher_one(seconds, height):
     requests = [
-        CompletedRequest(when, "a", SignEvent("c-1", "prevote", asked, 0, 2, b"", "first", "signed"), 0.0)
+        CompletedRequest(when, "a", sign_event("c-1", "prevote", height=asked, who="first"), 0.0)
         for when, asked in ((0.0, 5), (seconds, 4))
     ]
     assert [vote.height for vote in last_votes(requests)] == [height]
@@ -157,7 +158,12 @@ def test_lower_request_is_a_nodes_last_only_if_it_comes_well_after_a_higher_one(
 
 @pytest.mark.parametrize(
     ("node_id", "is_needed", "expected"),
-    [("Y", False, None), ("Y", True, PowerTooHigh()), ("Y", None, PowerUnknown()), ("", False, NodeUnidentified("b"))],
+    [
+        pytest.param("Y", False, None, id="lock is kept"),
+        pytest.param("Y", True, PowerTooHigh(), id="chain needs the key"),
+        pytest.param("Y", None, PowerUnknown(), id="power is unknown"),
+        pytest.param("", False, NodeUnidentified("b"), id="node has no ID"),
+    ],
 )
 def test_one_node_is_advised_wherever_the_lock_is_not_kept(node_id, is_needed, expected):
     nodes = [ValidatorNode("a", ("kms-0",), id="X"), ValidatorNode("b", ("kms-0",), id=node_id)]

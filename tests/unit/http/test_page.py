@@ -8,10 +8,10 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
 from cmkms.diagnosis.summary import summary
 from cmkms.monitoring.on_chain import Block, Presence
 from cmkms.problems import Verbatim
+from tests.support.reports import sign_event
 from tests.support.states import Cluster, all_statuses
 from tests.support.statuses import MISSING, found, judged, peer
 from tests.support.timeouts import within
@@ -26,7 +26,9 @@ MARKUP = "</title><script>document.title='run'</script><img src=x onerror=\"docu
 
 
 async def test_page_shows_refused_requests(served):
-    served.recent.record_request(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
+    served.recent.record_request(
+        sign_event("testnet-1", "prevote", height=21, who="x", result="refused", reason="conflict")
+    )
     text = (await served.client.get("/")).text
     assert "Refused: prevote 21/0 on testnet-1: conflict" in text
 

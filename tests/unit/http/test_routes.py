@@ -7,11 +7,10 @@ import nacl.signing
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.chain_status import ChainStatus, DisabledStatus, LastSigned, OwnGuardStatus, PubKey
-from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.monitoring.verdict import NO_VERDICT
 from cmkms.problems import Verbatim
+from tests.support.reports import peer_guard, sign_event
 from tests.support.statuses import found, judged, peer
 
 PATHS = ["/", "/healthz", "/livez", "/readyz", "/status", "/metrics"]
@@ -113,7 +112,7 @@ async def test_status_describes_replica_and_chains(served):
 
 
 async def test_status_describes_peers(served):
-    guard = PeerGuardStatus("testnet-1", "fused", 1, 60, 20, 0, 2, "fdatasync failed")
+    guard = peer_guard("testnet-1", "fused", generation=1, sequence=60, height=20, step=2, reason="fdatasync failed")
     peers = peer("b", guards=(guard,)), peer("c", connected=False, last_seen_seconds=None, detail="refused", guards=())
     served.status = replace(served.status, peers=peers)
     fused = {"chain_id": "testnet-1", "state": "fused", "generation": 1, "reason": "fdatasync failed"}
@@ -160,7 +159,7 @@ async def test_disabled_guard_appears_at_top_level_and_in_its_chain(served):
 
 
 async def test_metrics_use_prometheus_text_format(served):
-    served.metrics.sign_request(SignEvent("testnet-1", "prevote", 5, 0, 2, b"", "x", "signed"))
+    served.metrics.sign_request(sign_event("testnet-1", "prevote", height=5, who="x"))
     answer = await served.client.get("/metrics")
     assert answer.status_code == 200
     assert answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"

@@ -83,7 +83,7 @@ RIGHT = {
         exchange((10, 11), prevote(4)).with_clock("there"),
     ],
     "Go's zero time and a time with nanoseconds": seen(
-        replace(prevote(5), time=replace(at(0), nanos=999_999_999)), Vote(2, 5, 0, NIL_BLOCK)
+        replace(prevote(5), time=replace(at(0), nanos=999_999_999)), Vote(type=2, height=5, round=0, block_id=NIL_BLOCK)
     ),
 }
 

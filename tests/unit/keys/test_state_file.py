@@ -128,7 +128,7 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("data", "why"), REFUSED, ids=range(len(REFUSED)))
+@pytest.mark.parametrize(("data", "why"), REFUSED, ids=[why or "bad number" for _, why in REFUSED])
 def test_invalid_content_is_rejected(data, why):
     with pytest.raises(StateFileError, match=rf"^state\.json: .*{why}"):
         parse(data)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, Stage, Stall
+from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, Stage, Stall
 from cmkms.common.steps import finish
 from cmkms.diagnosis.status.patterns import typical_timeline
 from cmkms.monitoring.history import History
@@ -13,9 +13,10 @@ from cmkms.monitoring.history_log import REQUESTS
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.timeline import CompletedRequest
+from tests.support.reports import sign_event
 from tests.support.statuses import STATUS
 
-NIL = SignEvent("c-1", "prevote", 5, 0, 2, b"", "first", "signed", seconds=1.5)
+NIL = sign_event("c-1", "prevote", height=5, who="first", seconds=1.5)
 FOR_BLOCK = replace(NIL, block_hash=bytes(32))
 WITHOUT_EXTENSION = replace(FOR_BLOCK, kind="precommit", step=3, reason=EMPTY_EXTENSION)
 WITH_EXTENSION = replace(WITHOUT_EXTENSION, who="second", reason=FULL_EXTENSION, seconds=0.001)

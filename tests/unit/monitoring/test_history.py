@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import Maintenance, SignEvent
+from cmkms.common.reports import Maintenance
 from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.miss_causes import MissCause
@@ -14,7 +14,10 @@ from cmkms.monitoring.status import LeaseStatus
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.problems import Verbatim
 from tests.support.call_counts import count_calls
+from tests.support.reports import sign_event
 from tests.support.statuses import CHAIN, STATUS, found, judged, peer
+
+LEASE_OF_C = LeaseStatus("c", epoch=8, remaining_seconds=0.3)
 
 
 def kept(path):
@@ -26,11 +29,20 @@ def test_records_leader_changes_and_lost_votes(tmp_path):
     history.record_changes(STATUS, {})
     gone = peer("b", connected=False, detail="the connection broke")
     history.record_changes(
-        replace(STATUS, leader_id="c", term=8, lease=LeaseStatus("c", 8, 0.3), peers=(gone, peer("c"))), {"c": 0.06}
+        replace(STATUS, leader_id="c", term=8, lease=LEASE_OF_C, peers=(gone, peer("c"))), {"c": 0.06}
     )
-    lost = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "2 of 3 guards are needed", 5.0)
+    lost = sign_event(
+        "testnet-1",
+        "prevote",
+        height=21,
+        who="x",
+        result="gone",
+        reason="outage",
+        detail="2 of 3 guards are needed",
+        seconds=5.0,
+    )
     for _ in range(3):
-        history.request(CompletedRequest(1_700_000_005.0, "a", lost, 5.0))
+        history.request(CompletedRequest(when=1_700_000_005.0, at="a", event=lost, waited=5.0))
     history.write()
     assert kept(tmp_path / "history") == [
         "The disk on c is slow: writes take 60 ms",
@@ -44,7 +56,7 @@ def test_history_and_status_give_both_times_when_a_slow_leader_is_replaced(tmp_p
     history = History(tmp_path / "history")
     reason = "because b was slow: 380 ms per signature, against 2.0 ms"
     stepping_down = replace(STATUS, term=8)
-    moved = replace(stepping_down, leader_id="c", lease=LeaseStatus("c", 8, 0.3), handover=reason)
+    moved = replace(stepping_down, leader_id="c", lease=LEASE_OF_C, handover=reason)
     for status in (STATUS, stepping_down, moved):
         history.record_changes(status, {})
     assert [entry.text for entry in history.latest] == [f"c is the leader (term 8) {reason}"]
@@ -100,7 +112,9 @@ def test_election_is_one_entry(tmp_path):
 def test_consecutive_refusals_of_a_lagging_node_are_one_entry(tmp_path):
     history = History(tmp_path / "history")
     for height in (*range(21, 500), 1000):
-        past = SignEvent("testnet-1", "prevote", height, 0, 2, b"", "x", "refused", "regression", "it is signed")
+        past = sign_event(
+            "testnet-1", "prevote", height=height, who="x", result="refused", reason="regression", detail="it is signed"
+        )
         history.request(CompletedRequest(1_700_000_000.0 + 6 * height, "a", past, 0.0))
     assert [(event.kind, event.text.partition(" on ")[0]) for event in history.latest] == [
         ("doubt", "Refused: prevote 1000/0"),
@@ -124,7 +138,16 @@ def test_outage_lasts_until_the_next_signature(tmp_path):
     now = 1_700_000_000.0
     history = History(tmp_path / "history")
     recent = RecentActivity("a", ["testnet-1"], history.request, lambda: now)
-    asked = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "2 of 3 guards are needed", 5.0)
+    asked = sign_event(
+        "testnet-1",
+        "prevote",
+        height=21,
+        who="x",
+        result="gone",
+        reason="outage",
+        detail="2 of 3 guards are needed",
+        seconds=5.0,
+    )
     for _ in range(16):
         now += 5.0
         recent.record_request(asked)
@@ -223,13 +246,17 @@ def test_same_event_on_many_chains_is_one_entry(tmp_path):
         now += 1
         history.record_changes(status, {})
     for name in names:
-        event = SignEvent(name, "prevote", 21, 0, 2, b"", "x", "gone", "outage", "why", 5.0)
+        event = sign_event(
+            name, "prevote", height=21, who="x", result="gone", reason="outage", detail="why", seconds=5.0
+        )
         history.request(CompletedRequest(now, "a", event, 5.0))
     now += 60
     for status in (lost, lost):
         history.record_changes(status, {})
     for name in names:
-        event = SignEvent(name, "prevote", 21, 0, 2, b"", "x", "refused", "sealed", f"above {name[6:]}")
+        event = sign_event(
+            name, "prevote", height=21, who="x", result="refused", reason="sealed", detail=f"above {name[6:]}"
+        )
         history.request(CompletedRequest(now, "a", event, 0.0))
     for status in (good, *[replace(good, chains=tuple(begins))] * 2):
         history.record_changes(status, {})

@@ -7,14 +7,13 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
 from tests.support.markdown import section
-from tests.support.reports import scrape
+from tests.support.reports import scrape, sign_event
 from tests.support.statuses import CHAIN, MISSING, peer
 from tests.support.statuses import STATUS as HEALTHY
 
@@ -39,7 +38,7 @@ STATUS = replace(
     peers=(peer("b"), peer("c", connected=False)),
 )
 
-SIGNED = SignEvent("testnet-1", "prevote", 5, 0, 2, bytes(32), ADDRESS, "signed", seconds=0.0004)
+SIGNED = sign_event("testnet-1", "prevote", height=5, block_hash=bytes(32), who=ADDRESS, seconds=0.0004)
 
 
 def metrics():

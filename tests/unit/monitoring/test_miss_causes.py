@@ -2,9 +2,10 @@
 
 import pytest
 
-from cmkms.common.reports import SignEvent, Stage
+from cmkms.common.reports import Stage
 from cmkms.monitoring.miss_causes import CAUSE_OF, Commit, MissCause, attribute
 from cmkms.monitoring.timeline import CompletedRequest, Evidence, Period, Span
+from tests.support.reports import sign_event
 
 HEIGHT = 100
 COMMITTED_AT = 50.0
@@ -17,12 +18,12 @@ def cause(heights, stage, seconds, *, start, block_seconds=1.2, stalls=(), repli
     spans = [*stalls]
     now = start
     for height in heights:
-        for step, kind in ((2, "prevote"), (3, "precommit")):
-            event = SignEvent("c-1", kind, height, 0, step, b"", "node", "signed", "", "", seconds)
+        for kind in ("prevote", "precommit"):
+            event = sign_event("c-1", kind, height=height, seconds=seconds)
             spans.append(Span(stage, now, now + seconds))
             now += seconds
             requests += (CompletedRequest(now, replica, event, seconds) for replica in replicas)
-    evidence = Evidence(requests, spans, 0.0, 100.0, [Period(0.0, 100.0)])
+    evidence = Evidence(requests, spans, since=0.0, now=100.0, reached=[Period(0.0, 100.0)])
     return attribute(HEIGHT, Commit(0, COMMITTED_AT, block_seconds), evidence)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
-from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, RejectedBecause, SignEvent, Stage, Stall
+from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, RejectedBecause, Stage, Stall
 from cmkms.diagnosis.status.patterns import do_others_miss_too
 from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
@@ -14,6 +14,7 @@ from cmkms.monitoring.timeline import Period
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.agreement import combine_blocks
 from cmkms.problems.manual import remedy_for, search
+from tests.support.reports import sign_event
 
 CHAIN = "c-1"
 FIRST = 100
@@ -47,7 +48,7 @@ class World:
 
     def ask(self, height=None, result="signed", *, kind="precommit", seconds=0.002, reason=""):
         self.b.record_request(
-            SignEvent(CHAIN, kind, height or self.height, 0, 3, b"", "node", result, reason, "", seconds)
+            sign_event(CHAIN, kind, height=height or self.height, result=result, reason=reason, seconds=seconds)
         )
 
     def stall(self, stage):
@@ -322,7 +323,7 @@ def test_distant_spare_node_is_not_blamed_for_a_vote_that_the_other_node_had_in_
     world.b.record_link(LinkReport(CHAIN, "spare", 0.9))
 
     def both_ask():
-        world.b.record_request(SignEvent(CHAIN, "precommit", world.height, 0, 3, b"", "spare", "signed"))
+        world.b.record_request(sign_event(CHAIN, "precommit", height=world.height, who="spare"))
         world.ask(result="replayed")
 
     assert world.miss(4, at_commit=both_ask).missing.cause is MissCause.NOT_INCLUDED
@@ -479,10 +480,10 @@ def test_report_that_waited_behind_a_write_does_not_vouch_for_the_link(write_sec
     now = 100.0
     recent = RecentActivity("node-0", ["test-1"], lambda _: None, lambda: now)
     recent.record_write("test-1", write_seconds)
-    recent.receive_vitals("node-1", 0.0, [Reach("test-1", 60.0, 0.0)])
+    recent.receive_vitals("node-1", 0.0, [Reach("test-1", seconds=60.0, age=0.0)])
     assert bool(recent.evidence("test-1").reached) is is_evidence
     now += 1
-    recent.receive_vitals("node-1", 0.0, [Reach("test-1", 61.0, 0.0)])
+    recent.receive_vitals("node-1", 0.0, [Reach("test-1", seconds=61.0, age=0.0)])
     assert any(start < 99 and end == now for start, end in recent.evidence("test-1").reached)
 
 

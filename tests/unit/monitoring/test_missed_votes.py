@@ -1,16 +1,16 @@
 """Counting the heights that this validator missed, from local signatures, peer reports and the chain."""
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.recent_activity import RecentActivity
+from tests.support.reports import sign_event
 
 
 def votes(*signed):
     """Return the missed and counted heights after these `(height, kind, seconds waited)` signatures."""
     found = MissedBlocks(lambda: 0.0)
     for height, kind, waited in signed:
-        found.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"), waited, 0.0)
+        found.signed(sign_event("c-1", kind, height=height), waited, 0.0)
     return found.tally(None)
 
 
@@ -35,9 +35,9 @@ def test_count_restarts_after_testnet_reset():
 def test_nil_heights_are_counted_until_a_vote_for_a_block():
     found = MissedBlocks(lambda: 0.0)
     for height, round_, block in ((10, 0, b""), (11, 0, b""), (11, 1, b""), (12, 0, b"")):
-        found.signed(SignEvent("c-1", "precommit", height, round_, 3, block, "node", "signed"), 0.01, 0.0)
+        found.signed(sign_event("c-1", "precommit", height=height, round=round_, block_hash=block), 0.01, 0.0)
     assert (found.nil_heights, found.tally(None)[0]) == (3, 0)
-    found.signed(SignEvent("c-1", "precommit", 12, 1, 3, b"a block", "node", "signed"), 0.01, 0.0)
+    found.signed(sign_event("c-1", "precommit", height=12, round=1, block_hash=b"a block"), 0.01, 0.0)
     assert found.nil_heights == 0
 
 
@@ -51,7 +51,7 @@ class Observer:
     def reports(self, member, *heights):
         for height, kind, _ in in_time(*heights):
             self.now += 0.5
-            self.recent.receive_requests(member, 0.0, (SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"),))
+            self.recent.receive_requests(member, 0.0, (sign_event("c-1", kind, height=height),))
 
     @property
     def missed(self):
@@ -71,7 +71,7 @@ def test_unanswered_requests_during_a_gap_are_missed():
     observer.reports("b", 10, 11, 12)
     for height in range(13, 20):
         observer.now += 5.0
-        observer.recent.record_request(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
+        observer.recent.record_request(sign_event("c-1", "prevote", height=height, result="gone", seconds=5.0))
     observer.reports("b", 20, 21)
     assert observer.missed == 7
 
@@ -84,7 +84,7 @@ def test_only_unanswered_requests_are_missed_after_a_peer_dies():
     assert observer.missed == 0
     observer.recent.peer_down("c")
     for height in (17, 18):
-        observer.recent.record_request(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
+        observer.recent.record_request(sign_event("c-1", "prevote", height=height, result="gone", seconds=5.0))
     observer.reports("b", 19, 20)
     assert observer.missed == 2
 
@@ -93,7 +93,7 @@ def test_late_report_from_a_peer_counts():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
     for height, kind, _ in in_time(14):
-        observer.recent.record_request(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"))
+        observer.recent.record_request(sign_event("c-1", kind, height=height))
     observer.reports("b", 13)
     observer.reports("a", 15)
     assert observer.missed == 0
@@ -101,11 +101,11 @@ def test_late_report_from_a_peer_counts():
 
 def sign(found, *heights):
     for height, kind, waited in in_time(*heights):
-        found.signed(SignEvent("c-1", kind, height, 0, 3, b"block", "node", "signed"), waited, 0.0)
+        found.signed(sign_event("c-1", kind, height=height, block_hash=b"block"), waited, 0.0)
 
 
 def shown(presence, *heights):
-    return dict.fromkeys(heights, Block(presence, 0, None))
+    return dict.fromkeys(heights, Block(presence, round=0, time=None))
 
 
 def test_outage_without_requests_is_counted_from_the_chain():

@@ -2,9 +2,9 @@
 
 from collections import Counter
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.timeline import CompletedRequest
+from tests.support.reports import sign_event
 from tests.support.votes import CHAIN
 
 
@@ -17,7 +17,7 @@ class Requests:
     def add(self, replica, count):
         for _ in range(count):
             self.height += 1
-            event = SignEvent(CHAIN, "prevote", self.height, 0, 2, b"", "node", "signed")
+            event = sign_event(CHAIN, "prevote", height=self.height)
             self.recent.add(CompletedRequest(self.now, replica, event, waited=0.0), waiting_since=self.now)
 
     @property

@@ -2,20 +2,19 @@
 
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import RequestLog
 from cmkms.monitoring.timeline import CompletedRequest
-from tests.support.reports import scrape
+from tests.support.reports import scrape, sign_event
 from tests.support.statuses import STATUS
 
 ADDRESS = "tcp://10.0.0.1:26659"
 
 BLOCK = bytes.fromhex("A1B2C3D4") + bytes(28)
-SIGNED = SignEvent("testnet-1", "precommit", 1234, 1, 3, BLOCK, ADDRESS, "signed", seconds=0.00041234)
+SIGNED = sign_event("testnet-1", "precommit", height=1234, round=1, block_hash=BLOCK, who=ADDRESS, seconds=0.00041234)
 
 REFUSED = replace(SIGNED, result="refused", reason="regression", detail="round 1 is below round 2")
 
@@ -94,7 +93,7 @@ def test_conflicting_proposal_is_not_an_alarm(log_pipe, tmp_path):
     history = History(tmp_path / "history")
     for event in (replace(vote, kind="proposal", step=1), vote):
         RequestLog(Log(), metrics).signed(event)
-        history.request(CompletedRequest(1000.0, "a", event, 0.0))
+        history.request(CompletedRequest(when=1000.0, at="a", event=event, waited=0.0))
     assert [line["level"] for line in log_pipe.objects()] == ["info", "error"]
     assert [entry.text.split(" on ")[0] for entry in history.latest] == ["Refused: precommit 1234/1"]
     page = scrape(metrics, STATUS).decode()

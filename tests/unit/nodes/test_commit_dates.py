@@ -59,7 +59,7 @@ def test_date_is_the_weighted_median_or_else_the_earliest_time(powers, times, ex
 
 def test_signature_without_an_address_has_an_unknown_power():
     header = signed([HOUR])
-    header.commit.signatures.append(CommitSignature(2, None, rfc3339(START)))
+    header.commit.signatures.append(CommitSignature(block_id_flag=2, validator_address=None, timestamp=rfc3339(START)))
     assert CommitDates(PowerCache(Node([1]))).read(header) == START
 
 

@@ -38,7 +38,11 @@ def test_higher_limit_needs_evidence_of_a_recent_node(scheme, versions, limit):
 
 @pytest.mark.parametrize(
     ("version", "size", "echoed"),
-    [("0.38.27", 9_900, 9_900), ("0.38.27", 10_100, 0), ("0.40.1", LARGEST_EXTENSION, LARGEST_EXTENSION)],
+    [
+        pytest.param("0.38.27", 9_900, 9_900, id="fits an old node"),
+        pytest.param("0.38.27", 10_100, 0, id="too large for an old node"),
+        pytest.param("0.40.1", LARGEST_EXTENSION, LARGEST_EXTENSION, id="fits a new node"),
+    ],
 )
 async def test_new_and_repeated_precommits_echo_what_the_node_can_read(seat, peer, version, size, echoed):
     seat.node_versions = {version}

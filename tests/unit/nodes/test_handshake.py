@@ -10,6 +10,9 @@ from cmkms.nodes import connection
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from judge.wire import PingReply, PingRequest
 
+KEY_HEADER = b"\x22\x0a\x20"
+"""The bytes that precede the 32 of the ephemeral key in the first message of a handshake."""
+
 
 def node_id(key):
     return hashlib.sha256(key.public_key().public_bytes_raw()).digest()[:20].hex()
@@ -29,7 +32,7 @@ async def test_stalled_handshake_times_out(seat, listener, monkeypatch):
     monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.2)
     async with seat.dialling(listener.address):
         peer = await listener.accept()
-        await peer.send(b"\x22\x0a\x20")
+        await peer.send(KEY_HEADER)
         await seat.trouble(ConnectionProblemKind.HANDSHAKE_TIMEOUT)
         assert await peer.gone()
         await serve(await listener.accept())
@@ -59,7 +62,7 @@ async def test_signer_authenticates_with_its_identity_key(peer):
 
 @pytest.mark.parametrize(
     "hello",
-    [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01" + bytes(60), b"\x22\x0a\x20" + bytes(32), b"\xff" * 40],
+    [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01" + bytes(60), KEY_HEADER + bytes(32), b"\xff" * 40],
     ids=["http", "tls", "low order key", "noise"],
 )
 async def test_invalid_first_message_closes_only_its_connection(seat, listener, hello):

@@ -31,7 +31,7 @@ def chain(powers, rounds=1):
     node = SimpleNamespace(tip=99, pages=[], pages_open=threading.Event(), forbids_pages=False)
     node.pages_open.set()
     signatures = [commit_entry(address, SIGNED_AT, bytes(64)) for address in powers]
-    votes = [vote_text(address, 100, 0, "PREVOTE", at=SIGNED_AT) for address in powers]
+    votes = [vote_text(address, height=100, round_=0, kind="PREVOTE", at=SIGNED_AT) for address in powers]
     rows = [{"address": address, "voting_power": str(power)} for address, power in powers.items()]
 
     def intercept(target):

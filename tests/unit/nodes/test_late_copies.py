@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.nodes.relay.late_copies import is_late_copy
+from tests.support.reports import sign_event
 
-SIGNED = SignEvent("testnet-1", "prevote", 21, 0, 2, b"a" * 32, "tcp://relay", "signed")
+SIGNED = sign_event("testnet-1", "prevote", height=21, block_hash=b"a" * 32, who="tcp://relay")
 REFUSED = replace(SIGNED, result="refused", reason="regression")
 
 

@@ -4,9 +4,9 @@ from itertools import pairwise
 
 import pytest
 
-from cmkms.common.reports import SignEvent
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.nodes.replacement import NodeReplacement
+from tests.support.reports import sign_event
 
 
 @pytest.mark.parametrize(
@@ -34,17 +34,17 @@ def test_address_is_kept_only_while_another_is_meant_to_take_its_place(lists, ol
 @pytest.mark.parametrize(
     ("height", "seconds", "result", "is_voting"),
     [
-        (99, 6.0, "replayed", True),
-        (98, 2.0, "signed", True),
-        (98, 2.1, "signed", False),
-        (100, 0.0, "refused", False),
-        (100, 0.0, "gone", False),
+        pytest.param(99, 6.0, "replayed", True, id="previous height, long ago"),
+        pytest.param(98, 2.0, "signed", True, id="older height, recently"),
+        pytest.param(98, 2.1, "signed", False, id="older height, too long ago"),
+        pytest.param(100, 0.0, "refused", False, id="refused"),
+        pytest.param(100, 0.0, "gone", False, id="gave up"),
     ],
 )
 def test_node_is_voting_only_if_it_got_one_of_the_latest_signatures(height, seconds, result, is_voting):
     now = 1000.0
     recent = RecentActivity("me", ["c-1"], lambda _request: None, lambda: now)
-    recent.record_request(SignEvent("c-1", "prevote", height, 0, 2, b"", "new", result))
+    recent.record_request(sign_event("c-1", "prevote", height=height, who="new", result=result))
     now += seconds
-    recent.record_request(SignEvent("c-1", "prevote", 100, 0, 2, b"", "old", "signed"))
+    recent.record_request(sign_event("c-1", "prevote", height=100, who="old"))
     assert recent.requests.voting_nodes("c-1") == ({"old", "new"} if is_voting else {"old"})

@@ -126,7 +126,9 @@ async def test_undecodable_request_is_logged_and_connection_stays_open(seat, pee
     assert (event.state, event.reason) == ("connected", "undecodable")
 
 
-@pytest.mark.parametrize("message", [b"", b"\x12\x00", bytes([7 << 3 | 1]) + bytes(8)])
+@pytest.mark.parametrize(
+    "message", [b"", b"\x12\x00", bytes([7 << 3 | 1]) + bytes(8)], ids=["empty", "a response", "wrong wire type"]
+)
 async def test_unanswerable_message_closes_only_its_connection(seat, listener, peer, message):
     await peer.write(delimited(message))
     assert await peer.gone()
@@ -135,7 +137,7 @@ async def test_unanswerable_message_closes_only_its_connection(seat, listener, p
 
 
 async def test_oversized_message_closes_connection_before_it_is_read(seat, peer):
-    await peer.write(b"\xff\xff\xff\xff\x07")
+    await peer.write(b"\xff\xff\xff\xff\x07")  # A length prefix of 2 GiB.
     await seat.trouble(ConnectionProblemKind.PROTOCOL)
     assert await peer.gone()
 
@@ -178,7 +180,7 @@ class TestPipelined:
 
     async def test_relay_observations_are_processed_while_a_vote_is_pending(self, seat, peer):
         """The vote may be waiting for this very observation."""
-        observed = ChainObservation(CHAIN, 10, 9, is_own=True, needs_key=False)
+        observed = ChainObservation(CHAIN, height=10, newest=9, is_own=True, needs_key=False)
         seat.quorum.at_once = False
         await peer.ask(SignVoteRequest(CHAIN, vote()))
         await peer.write(delimited(encode_request(ProductPing("kms-0", pack(observed)))))

@@ -20,7 +20,7 @@ def chain(tip, age=0, presence=Presence.SIGNED):
         pytest.param([chain(500), chain(10**9)], ["b"], id="absurd tip"),
         pytest.param([chain(500), chain(20)], ["b"], id="private chain with the same ID"),
         pytest.param([chain(500), chain(900), chain(900)], ["a"], id="outvoted, along with our node"),
-        pytest.param([chain(501), chain(500, 1, Presence.MISSED)], ["a"], id="hides misses"),
+        pytest.param([chain(501), chain(tip=500, age=1, presence=Presence.MISSED)], ["a"], id="hides misses"),
     ],
 )
 def test_highest_tip_is_followed_unless_it_is_contradicted(shown, contradicted):

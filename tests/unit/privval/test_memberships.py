@@ -11,7 +11,7 @@ from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import PingRequest, decode_request, decode_response, encode_ping_response, encode_request
 from cmkms.privval.pb import privval_pb2
 
-ENTRY = KeyMembership("testnet-1", bytes(20), 3, 2)
+ENTRY = KeyMembership("testnet-1", bytes(20), number=3, needed=2)
 ENTRIES = st.builds(
     KeyMembership,
     st.text("abc#-1", min_size=1, max_size=60),

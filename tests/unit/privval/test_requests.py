@@ -43,7 +43,7 @@ def nested(field, body):
 def test_v038_vote_request_is_decoded():
     assert decode_request(MESSAGES["vote_request"]) == SignVoteRequest(
         chain_id="",
-        vote=Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME, b"extension"),
+        vote=Vote(SignedMsgType.PRECOMMIT, height=3, round=2, block_id=BLOCK, timestamp=TIME, extension=b"extension"),
         skip_extension_signing=False,
         validator=bytes.fromhex("6AF1F4111082EFB388211BC72C55BCD61E9AC3D5"),
         validator_index=56789,

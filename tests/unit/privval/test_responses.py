@@ -53,13 +53,13 @@ def respond(vote, signature=b"", extension_signature=b"", validator=bytes(20), i
 
 def test_signed_vote_matches_go_including_validator_address_and_index():
     gos = pb.Message.FromString(MESSAGES["vote_response"]).signed_vote_response.vote
-    vote = Vote(SignedMsgType.PREVOTE, 3, 2, BLOCK, TIME)
+    vote = Vote(SignedMsgType.PREVOTE, height=3, round=2, block_id=BLOCK, timestamp=TIME)
 
     assert respond(vote, validator=gos.validator_address, index=gos.validator_index) == MESSAGES["vote_response"]
 
 
 def test_signed_vote_has_both_signatures():
-    vote = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME)
+    vote = Vote(SignedMsgType.PRECOMMIT, height=3, round=2, block_id=BLOCK, timestamp=TIME)
 
     message = pb.Message.FromString(respond(vote, b"s" * 64, b"e" * 64))
 
@@ -71,7 +71,7 @@ def test_signed_vote_has_both_signatures():
 @pytest.mark.parametrize("limit", [10_240, 1_056_218])
 def test_extension_is_echoed_up_to_the_last_byte_that_the_node_reads(limit):
     def encode(size):
-        vote = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME, extension=b"x" * size)
+        vote = Vote(SignedMsgType.PRECOMMIT, height=3, round=2, block_id=BLOCK, timestamp=TIME, extension=b"x" * size)
         request = SignVoteRequest("c-1", vote, skip_extension_signing=False, validator=bytes(20))
         return encode_signed_vote_response(request, vote, b"s" * 64, b"e" * 64, limit)
 
@@ -104,7 +104,7 @@ def test_error_matches_go(kind, vector):
 
 @pytest.mark.parametrize("kind", RESPONSES)
 def test_error_without_code_or_text_is_still_an_error(kind):
-    assert read_error(kind, encode_error_response(kind, 0, "")).description == ""
+    assert read_error(kind, encode_error_response(kind, code=0, description="")).description == ""
 
 
 @pytest.mark.parametrize("kind", RESPONSES)

@@ -21,11 +21,11 @@ from cmkms.core.votes.values import (
 from tests.support.privval_vectors import BLOCK, CHAIN_ID, SIGN_BYTES, SIGNATURE, TIME
 
 EPOCH = Timestamp(0, 0)
-PRECOMMIT = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME)
-PROPOSAL = Proposal(3, 2, -1, BLOCK, TIME)
+PRECOMMIT = Vote(SignedMsgType.PRECOMMIT, height=3, round=2, block_id=BLOCK, timestamp=TIME)
+PROPOSAL = Proposal(height=3, round=2, pol_round=-1, block_id=BLOCK, timestamp=TIME)
 
 VOTES = {
-    "empty_vote": ("", Vote(SignedMsgType.UNKNOWN, 0, 0, NIL_BLOCK, GO_ZERO_TIME)),
+    "empty_vote": ("", Vote(SignedMsgType.UNKNOWN, height=0, round=0, block_id=NIL_BLOCK, timestamp=GO_ZERO_TIME)),
     "precommit_h1_r1_zero_time": ("", Vote(SignedMsgType.PRECOMMIT, 1, 1, NIL_BLOCK, GO_ZERO_TIME)),
     "type_0_h1_r1_zero_time": (CHAIN_ID, Vote(SignedMsgType.UNKNOWN, 1, 1, NIL_BLOCK, GO_ZERO_TIME)),
     "precommit_h3_r2": (CHAIN_ID, PRECOMMIT),
@@ -33,7 +33,7 @@ VOTES = {
         CHAIN_ID,
         Vote(SignedMsgType.PREVOTE, 3, 0, NIL_BLOCK, Timestamp(TIME.seconds, 234_000_000)),
     ),
-    "nil_prevote_h1_epoch": ("c", Vote(SignedMsgType.PREVOTE, 1, 0, NIL_BLOCK, EPOCH)),
+    "nil_prevote_h1_epoch": ("c", Vote(SignedMsgType.PREVOTE, height=1, round=0, block_id=NIL_BLOCK, timestamp=EPOCH)),
     "prevote_h1_hash_without_parts": (
         "c",
         Vote(SignedMsgType.PREVOTE, 1, 0, BlockID(sha256(b"x").digest(), PartSetHeader()), TIME),

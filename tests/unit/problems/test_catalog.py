@@ -71,7 +71,7 @@ def test_remedy_names_the_replica_unless_it_is_the_local_one():
 
 
 def test_problem_without_a_command_inherits_that_of_its_cause():
-    problem = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", GuardIsNew("c"))))
+    problem = TooFew(needed=2, members=3, lacking=(AtReplica("b", Offline()), AtReplica("c", GuardIsNew("c"))))
     assert problem.remedy == Remedy(("cmkms", "cluster", "renew-guard", "c"), "c")
 
 

@@ -64,7 +64,7 @@ class IsolatedReplica:
         self.log = Log()
         if config is None:
             config = config_of(Home(Path("/nowhere")))
-            keys = Keys(Identity.from_seed(bytes(32)), (), {}, ())
+            keys = Keys(Identity.from_seed(bytes(32)), loaded=(), shares={}, never_signed=())
         else:
             keys, _ = load_keys(config, KeyLoader(self.log), {})
         self.ports = ports = Ports(
@@ -103,7 +103,7 @@ class IsolatedReplica:
 
     def report_leader(self, leader, *, by, able=()):
         """Deliver a heartbeat that names the leader."""
-        self.handlers.received(by, Status(3, leader, IDS, 0, able, ()))
+        self.handlers.received(by, Status(term=3, leader=leader, hears=IDS, nodes=0, able=able, guards=()))
 
     def of_kind(self, kind):
         return [(at, to, message) for at, to, message in self.sent if isinstance(message, kind)]

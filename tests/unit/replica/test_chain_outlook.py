@@ -69,18 +69,30 @@ def test_unknown_power_is_queried_more_often(is_needed, queries):
     assert rpc.queried == [0] * queries
 
 
-@pytest.mark.parametrize(("chain", "others", "expected"), [(CHAIN, 2, True), (CHAIN, 3, False), ("other-1", 3, None)])
+@pytest.mark.parametrize(
+    ("chain", "others", "expected"),
+    [
+        pytest.param(CHAIN, 2, True, id="a third"),
+        pytest.param(CHAIN, 3, False, id="less than a third"),
+        pytest.param("other-1", 3, None, id="another chain"),
+    ],
+)
 def test_key_is_needed_from_exactly_a_third_and_only_its_own_chain_can_tell(chain, others, expected):
     with sentry((), others=others) as url:
         assert RpcObserver(NodeRpc(url), chain, KEY.address).query_power(HEIGHT) == PowerReport(HEIGHT, expected)
 
 
 @pytest.mark.parametrize(
-    ("needs_key", "is_only_validator", "expected"), [(True, False, True), (True, True, False), (False, False, False)]
+    ("needs_key", "is_only_validator", "expected"),
+    [
+        pytest.param(True, False, True, id="needed among others"),
+        pytest.param(True, True, False, id="only validator"),
+        pytest.param(False, False, False, id="not needed"),
+    ],
 )
 def test_relay_shows_whether_the_key_is_needed_among_other_validators(needs_key, is_only_validator, expected):
     outlook = RpcChainOutlook(SimpleNamespace(powers=()), SimpleNamespace(clock=None, wall=None), lambda: 1.0)
-    shown = ChainObservation(CHAIN, 9, 8, needs_key=needs_key, is_only_validator=is_only_validator)
+    shown = ChainObservation(CHAIN, height=9, newest=8, needs_key=needs_key, is_only_validator=is_only_validator)
     outlook.observe_relay("relay", shown, 8)
     assert outlook.is_needed_among_others is expected
 
@@ -117,7 +129,13 @@ def show(outlook, height, age=0, voted=1000, node="rpc 1", **more):
 
 
 @pytest.mark.parametrize(
-    ("age", "block_seconds", "ceiling"), [(0, 2.0, 1100), (10, 2.0, 1300), (-10, 2.0, 1300), (10, 0.02, 2100)]
+    ("age", "block_seconds", "ceiling"),
+    [
+        pytest.param(0, 2.0, 1100, id="new block"),
+        pytest.param(10, 2.0, 1300, id="old block"),
+        pytest.param(-10, 2.0, 1300, id="block from the future"),
+        pytest.param(10, 0.02, 2100, id="old block of a fast chain"),
+    ],
 )
 def test_ceiling_rises_with_the_age_of_the_block(age, block_seconds, ceiling):
     outlook = show(outlook_of(Endpoints(), block_seconds=block_seconds), 1000, age)
@@ -139,7 +157,8 @@ def test_unreliable_block_sets_no_ceiling(block):
 
 
 def test_highest_endpoint_sets_the_ceiling_until_it_is_removed():
-    outlook = show(show(outlook_of(Endpoints()), 1000), 9000, node="rpc 2")
+    outlook = show(outlook_of(Endpoints()), height=1000)
+    show(outlook, height=9000, node="rpc 2")
     assert not outlook.is_above_ceiling(9000)
     outlook.forget("rpc 2")
     assert outlook.is_above_ceiling(9000)
@@ -147,14 +166,15 @@ def test_highest_endpoint_sets_the_ceiling_until_it_is_removed():
 
 @pytest.mark.parametrize(("height", "has_ceiling"), [(1001, True), (500, False)])
 def test_endpoint_that_keeps_advancing_counts_however_high_the_watermark_has_crept(height, has_ceiling):
-    outlook = show(show(outlook_of(Endpoints()), 1000), height, voted=2000)
+    outlook = show(outlook_of(Endpoints()), height=1000)
+    show(outlook, height, voted=2000)
     assert outlook.is_above_ceiling(2001) is has_ceiling
 
 
 @pytest.mark.parametrize(("has_sentry", "is_above"), [(False, False), (True, True)])
 def test_relay_sets_the_ceiling_only_if_no_endpoint_does(has_sentry, is_above):
     outlook = outlook_of(Endpoints())
-    outlook.observe_relay("relay", ChainObservation(CHAIN, 9001, 9000, newest_at=NOW), 1000)
+    outlook.observe_relay("relay", ChainObservation(CHAIN, height=9001, newest=9000, newest_at=NOW), 1000)
     if has_sentry:
         show(outlook, 1000)
     assert [outlook.is_above_ceiling(height) for height in (9001, 9101)] == [is_above, True]

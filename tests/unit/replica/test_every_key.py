@@ -66,7 +66,7 @@ async def test_lost_node_interrupts_every_key(served):
 
 async def test_peer_that_loses_the_last_node_interrupts_every_key(served):
     def report(state):
-        served.handlers.received("node-1", Status(3, "node-1", IDS, 1, (), ()))
+        served.handlers.received("node-1", Status(term=3, leader="node-1", hears=IDS, nodes=1, able=(), guards=()))
         served.handlers.received("node-1", NodeInfo(nodes=(NodeSeen(CHAIN, "tcp://127.0.0.1:1", state, 0),)))
 
     served.meet("node-1")

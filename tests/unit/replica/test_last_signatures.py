@@ -20,7 +20,7 @@ class FakeOpenKey:
     """A fake active key with just what `SignatureExchange` needs."""
 
     def __init__(self):
-        self.roster = Roster(CHAIN, KEY_HASH, 2, bytes(32), (), 1)
+        self.roster = Roster(CHAIN, KEY_HASH, number=2, previous=bytes(32), members=(), needed=1)
         self.signatures = Signatures()
 
     @property

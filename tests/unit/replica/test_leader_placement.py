@@ -41,7 +41,13 @@ def test_leader_stays_among_equals():
 
 @pytest.mark.parametrize(
     ("seconds", "than", "is_lower"),
-    [(0.099, 0.2, True), (0.1, 0.2, False), (0.001, 0.022, True), (0.001, 0.02, False), (0.0, inf, False)],
+    [
+        pytest.param(0.099, 0.2, True, id="under half"),
+        pytest.param(0.1, 0.2, False, id="exactly half"),
+        pytest.param(0.001, 0.022, True, id="21 ms less"),
+        pytest.param(0.001, 0.02, False, id="19 ms less"),
+        pytest.param(0.0, inf, False, id="nothing to compare with"),
+    ],
 )
 def test_much_lower_means_under_half_and_20_ms_less(seconds, than, is_lower):
     assert is_much_lower(seconds, than) == is_lower

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.cluster.peers.messages import NodeInfo, Status
-from cmkms.common.reports import ListedNode, NodeSeen, SignEvent
+from cmkms.common.reports import ListedNode, NodeSeen
 from cmkms.daemon.chain_nodes import ChainNodes, NodeServices
 from cmkms.daemon.faults import Faults
 from cmkms.daemon.shared_links import SharedLinks
@@ -14,6 +14,7 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import RequestLog
 from cmkms.nodes.known_relays import KnownRelays
+from tests.support.reports import sign_event
 from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
 from tests.unit.replica.isolated_replica import IDS
@@ -33,7 +34,7 @@ def lone(tmp_path):
 
 
 def report(lone, peer, state):
-    lone.handlers.received(peer, Status(3, "node-1", IDS, 1, (), ()))
+    lone.handlers.received(peer, Status(term=3, leader="node-1", hears=IDS, nodes=1, able=(), guards=()))
     lone.handlers.received(peer, NodeInfo(nodes=(NodeSeen(CHAIN, ADDRESS, state, 0),)))
 
 
@@ -85,7 +86,7 @@ def test_votes_from_before_a_reconnection_do_not_show_that_a_node_is_voting(lone
     nodes = chain_nodes(lone)
     recent = lone.ports.recent
     connect(nodes, [True])
-    recent.record_request(SignEvent(CHAIN, "precommit", 10, 0, 3, b"", ADDRESS, "signed"))
+    recent.record_request(sign_event(CHAIN, "precommit", height=10, who=ADDRESS))
     connect(nodes, [stays_connected])
     connect(nodes, [True])
     assert recent.requests.voting_nodes(CHAIN) == voting
@@ -102,7 +103,7 @@ def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
 
 def test_peer_that_gains_a_node_is_no_interruption_even_before_its_status_says_so(lone):
     key = lone.replica.keys[CHAIN]
-    lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
+    lone.handlers.received("node-1", Status(term=3, leader="node-1", hears=IDS, nodes=0, able=(), guards=()))
     key.step()
     key.peer_nodes_changed(is_serving=True)
     assert has_node(lone)

@@ -212,7 +212,7 @@ def test_activating_many_keys_sends_a_few_statuses(tmp_path):
 def test_change_of_one_peer_guard_does_not_advance_every_activation(tmp_path):
     def cost(count, changed):
         handlers = isolated_with(tmp_path / f"{count}-{changed}", count).handlers
-        status = Status(0, "", IDS, 0, (), handlers.hello().guards)
+        status = Status(term=0, leader="", hears=IDS, nodes=0, able=(), guards=handlers.hello().guards)
         handlers.received(IDS[1], status)
         guards = [replace(claim, sequence=claim.sequence + (n < changed)) for n, claim in enumerate(status.guards)]
         return count_calls(lambda: handlers.received(IDS[1], replace(status, guards=tuple(guards))))
@@ -276,7 +276,7 @@ def test_remembered_guard_reports_are_decoded_exactly():
     """The two reports differ only beyond the prefix by which an encoding is looked up."""
     first = GuardStatus("c-1", bytes(32), GuardPhase.ARMED, reason="x" * 200, vote_digest=bytes(32))
     for claim in (first, replace(first, vote_digest=b"\1" * 32), first):
-        status = Status(0, "", (), 0, (), (claim,))
+        status = Status(term=0, leader="", hears=(), nodes=0, able=(), guards=(claim,))
         frame = encode(status)
         assert decode(frame) == status
         with pytest.raises(PeerProtocolError):

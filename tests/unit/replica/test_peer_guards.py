@@ -32,7 +32,7 @@ class Reports:
         self._lone.handlers.received("node-1", WatermarkUpdate((self._claim(height, GuardPhase.ARMED),)))
 
     def close_key(self):
-        self._lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
+        self._lone.handlers.received("node-1", Status(term=3, leader="node-1", hears=IDS, nodes=0, able=(), guards=()))
 
     @property
     def heights(self):

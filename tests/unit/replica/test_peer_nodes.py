@@ -16,7 +16,7 @@ OTHER_CHAIN = NodeSeen("other-1", "tcp://127.0.0.1:3", "served", 0)
 
 
 def status(nodes):
-    return Status(3, "node-1", IDS, nodes, (), ())
+    return Status(term=3, leader="node-1", hears=IDS, nodes=nodes, able=(), guards=())
 
 
 class TestReceiving:

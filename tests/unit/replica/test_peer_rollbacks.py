@@ -33,7 +33,7 @@ def clock():
 @pytest.fixture
 def watch(clock):
     watch = RollbackDetector(lambda: clock.now)
-    assert watch.check("node-1", CHAIN, FILE_ID, 7, at(5, 0, 3)) is None
+    assert watch.check("node-1", CHAIN, FILE_ID, 7, at(height=5, round_=0, step=3)) is None
     return watch
 
 
@@ -44,7 +44,7 @@ def test_invented_guard_files_cannot_exhaust_memory(watch):
         watch.check("node-2", CHAIN, file_id, 1)
     assert len(watch.rollbacks_of("node-2")) == len(watch._last_seen) - 1 == MAX_TRACKED_FILES
     assert not watch.trusts("node-2", CHAIN, file_id)
-    assert watch.check("node-1", CHAIN, FILE_ID, 6) == Rollback(FILE_ID, 7, 6)
+    assert watch.check("node-1", CHAIN, FILE_ID, 6) == Rollback(FILE_ID, seen=7, reported=6)
 
 
 @pytest.mark.parametrize(("sequence", "kept"), [(6, False), (7, True), (8, True)])
@@ -74,8 +74,8 @@ def test_old_reports_on_a_crossed_connection_are_not_a_rollback(watch, clock):
 def test_process_restored_with_its_memory_is_a_rollback_even_after_it_has_caught_up(watch, clock):
     assert [connect(watch, 7), connect(watch, 6)] == [None, None]
     clock.now = CROSSED_SECONDS
-    assert watch.check("node-1", CHAIN, FILE_ID, 9) == Rollback(FILE_ID, 7, 6)
+    assert watch.check("node-1", CHAIN, FILE_ID, 9) == Rollback(FILE_ID, seen=7, reported=6)
 
 
 def test_lower_sequence_from_a_new_process_is_a_rollback_immediately(watch):
-    assert [connect(watch, 7), connect(watch, 6, boot=b"b" * 16)] == [None, Rollback(FILE_ID, 7, 6)]
+    assert [connect(watch, 7), connect(watch, 6, boot=b"b" * 16)] == [None, Rollback(FILE_ID, seen=7, reported=6)]

@@ -99,7 +99,7 @@ async def test_verified_guard_stays_verified_when_its_sentry_is_removed(served):
 
 
 async def test_sentry_is_not_mistaken_for_the_own_node_that_it_replaced(served, url):
-    show(served, ChainObservation(CHAIN, 2, 1, is_own=True))
+    show(served, ChainObservation(CHAIN, height=2, newest=1, is_own=True))
     await served.reload(rpc=(f"{url}/other",))
     require_proof(served)
     assert [served.accepts(9), served.accepts(10)] == [False, False]
@@ -109,7 +109,7 @@ async def test_sentry_is_not_mistaken_for_the_own_node_that_it_replaced(served, 
 async def test_voting_power_counts_only_while_its_sentry_is_listed(served, url, path, is_accepted):
     served.open_key.guard.raise_to(HRS(8, 0, Step.PRECOMMIT), None, elsewhere=True)
     served.open_key.filters.note_serving(is_served=True)
-    show(served, ChainObservation(CHAIN, 9, 8, needs_key=True))
+    show(served, ChainObservation(CHAIN, height=9, newest=8, needs_key=True))
     await served.reload(rpc=(url + path,))
     show(served, VoteObservation((9, 0)))
     assert served.accepts(9) is is_accepted

@@ -136,7 +136,12 @@ def test_response_overrides_an_outdated_report():
 
 
 @pytest.mark.parametrize(
-    ("lowered", "is_new_roster", "outcome"), [(True, True, None), (True, False, "foreign"), (False, True, "foreign")]
+    ("lowered", "is_new_roster", "outcome"),
+    [
+        pytest.param(True, True, None, id="reset after the sighting"),
+        pytest.param(True, False, "foreign", id="reset before it"),
+        pytest.param(False, True, "foreign", id="new roster without a reset"),
+    ],
 )
 def test_vote_is_dropped_if_the_watermark_was_reset_after_the_sighting(lowered, is_new_roster, outcome):
     roster = replace(ROSTER, number=2, begins=Watermark(BELOW), lowered=lowered)

@@ -21,7 +21,7 @@ def test_development_server_port_comes_from_the_server_list(tmp_path):
         assert (address.host, f"http://localhost:{address.port}") == ("127.0.0.1", operator.url)
     own = read(tmp_path, '[[operator]]\nid = 1\nurl = "http://localhost:8000"\n').operators["1"]
     assert Options(1, DEV_CHAIN, Path()).address(own).port == 8000
-    assert str(Options(7, 1, Path(), host="10.0.0.7").address(None)) == "10.0.0.7:8000"
+    assert str(Options(node_id=7, chain_id=1, home=Path(), host="10.0.0.7").address(None)) == "10.0.0.7:8000"
 
 
 def test_replaced_bind_mounted_file_is_rejected(tmp_path):
@@ -42,7 +42,7 @@ def test_kubernetes_service_variable_is_not_parsed_as_port(monkeypatch):
 
 
 def test_private_key_is_hidden_from_repr():
-    assert "s3cret" not in repr(Options(1, 1, Path(), private_key="s3cret"))
+    assert "s3cret" not in repr(Options(node_id=1, chain_id=1, home=Path(), private_key="s3cret"))
 
 
 def read(folder, text):

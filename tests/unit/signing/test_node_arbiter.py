@@ -187,13 +187,13 @@ def test_follower_leaves_a_second_nodes_replay_to_the_leader(follower):
 @pytest.mark.parametrize(
     ("wanted", "node_ids", "is_needed", "expected"),
     [
-        (AGAINST_LOCK, {"first", "second"}, False, "other_node"),
-        (AGAINST_LOCK, {"second"}, False, "waiting"),
-        (AGAINST_LOCK, {"first", "second"}, True, "waiting"),
-        (AGAINST_LOCK, {"first", "second"}, None, "waiting"),
-        (prevote(10, 0, BLOCK_B), {"first", "second"}, False, "waiting"),
-        (prevote(10, 1, NIL), {"first", "second"}, False, "waiting"),
-        (precommit(10, 1, BLOCK_B), {"first", "second"}, False, "waiting"),
+        pytest.param(AGAINST_LOCK, {"first", "second"}, False, "other_node", id="against the lock"),
+        pytest.param(AGAINST_LOCK, {"second"}, False, "waiting", id="only one node"),
+        pytest.param(AGAINST_LOCK, {"first", "second"}, True, "waiting", id="chain needs the key"),
+        pytest.param(AGAINST_LOCK, {"first", "second"}, None, "waiting", id="power is unknown"),
+        pytest.param(prevote(10, 0, BLOCK_B), {"first", "second"}, False, "waiting", id="first round"),
+        pytest.param(prevote(10, 1, NIL), {"first", "second"}, False, "waiting", id="nil"),
+        pytest.param(precommit(10, 1, BLOCK_B), {"first", "second"}, False, "waiting", id="precommit"),
     ],
 )
 def test_follower_passes_on_only_a_refusal_that_a_lock_could_explain(follower, wanted, node_ids, is_needed, expected):

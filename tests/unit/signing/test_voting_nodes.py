@@ -140,7 +140,12 @@ def test_node_is_awaited_only_on_the_connection_of_its_last_request(leader, seco
 
 
 @pytest.mark.parametrize(
-    ("has_prevoted", "seconds", "expected"), [(False, 2.9, "waiting"), (False, 3.1, "signed"), (True, 60, "waiting")]
+    ("has_prevoted", "seconds", "expected"),
+    [
+        pytest.param(False, 2.9, "waiting", id="within two blocks"),
+        pytest.param(False, 3.1, "signed", id="after two blocks"),
+        pytest.param(True, 60, "waiting", id="node has prevoted"),
+    ],
 )
 def test_precommit_does_not_wait_for_a_node_that_halted_two_blocks_ago(leader, has_prevoted, seconds, expected):
     if has_prevoted:

@@ -27,12 +27,12 @@ def test_cosmos_kms_and_cometbft_states_match_golden_file():
 @pytest.mark.parametrize(
     ("blocked", "stored"),
     [
-        (hrs(31, 0, 3), ("31", "0", 3)),
-        (end_of(31), ("31", str(MAX_ROUND), 3)),
-        (hrs(31, 0, 0), ("30", str(MAX_ROUND), 3)),
-        (hrs(31, 2, 0), ("31", "1", 3)),
-        (hrs(1, 0, 0), ("0", "0", 0)),
-        (NEVER, ("0", "0", 0)),
+        pytest.param(hrs(31, 0, 3), ("31", "0", 3), id="precommit"),
+        pytest.param(end_of(31), ("31", str(MAX_ROUND), 3), id="whole height"),
+        pytest.param(hrs(31, 0, 0), ("30", str(MAX_ROUND), 3), id="start of a height"),
+        pytest.param(hrs(31, 2, 0), ("31", "1", 3), id="start of a round"),
+        pytest.param(hrs(1, 0, 0), ("0", "0", 0), id="start of the chain"),
+        pytest.param(NEVER, ("0", "0", 0), id="never signed"),
     ],
 )
 def test_tmkms_state_without_a_block_ends_the_last_blocked_round(blocked, stored):

@@ -286,7 +286,12 @@ def test_safety_setting_of_tmkms_is_refused_by_name(operator, tmkms, anchor, lin
 
 
 @pytest.mark.parametrize(
-    ("others_power", "has_sentry", "is_warned"), [(1, False, True), (1, True, False), (9, False, False)]
+    ("others_power", "has_sentry", "is_warned"),
+    [
+        pytest.param(1, False, True, id="needed key without a sentry"),
+        pytest.param(1, True, False, id="needed key with a sentry"),
+        pytest.param(9, False, False, id="key that is not needed"),
+    ],
 )
 def test_needed_key_without_a_sentry_is_told_what_a_reboot_takes(
     operator, tmkms, chain, others_power, has_sentry, is_warned

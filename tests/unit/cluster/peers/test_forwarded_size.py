@@ -39,7 +39,7 @@ def rewritten(request):
 def test_longest_request_fits_in_a_forward_after_reencoding(chain_id):
     request = rewritten(longest_request(chain_id))
     assert MAX_REQUEST_BYTES < len(request) <= MAX_FORWARDED_BYTES
-    forward = Forward(1, chain_id, "node-1", 2, 5000, request)
+    forward = Forward(rpc=1, key_id=chain_id, target="node-1", hops=2, budget_ms=5000, request=request)
     assert decode(encode(forward)) == forward
 
 

@@ -11,8 +11,8 @@ from cmkms.core.guard.messages import Peek
 from tests.support.peer_replica import cluster, meshed
 from tests.support.timeouts import eventually
 
-BAD = Peek(1, 1, "testnet-1")
-GOOD = Peek(2, 1, "testnet-1")
+BAD = Peek(rpc=1, term=1, key_id="testnet-1")
+GOOD = Peek(rpc=2, term=1, key_id="testnet-1")
 
 
 def fail(_member, message, error=ZeroDivisionError):

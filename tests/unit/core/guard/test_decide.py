@@ -135,7 +135,7 @@ class TestRequestParsing:
             b"\x00",
             STORED_BYTES[:-1],
             STORED_BYTES + b"\x00",
-            extension_sign_bytes("guarded-1", 5, 1, b"extension"),
+            extension_sign_bytes("guarded-1", height=5, round=1, extension=b"extension"),
         ],
         ids=["empty", "zero", "cut", "longer", "an extension"],
     )

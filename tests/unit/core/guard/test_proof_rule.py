@@ -46,7 +46,7 @@ EVIDENCE = {
 
 
 def unfiltered(kind, *nodes):
-    return Scene(kind, *nodes, filters=NoFilters())
+    return Scene(trust=kind, rpc=nodes, filters=NoFilters())
 
 
 def test_guard_without_a_doubt_needs_no_proof():
@@ -66,13 +66,13 @@ def test_only_proof_ends_a_doubt(kind, name):
 @pytest.mark.parametrize("filters", [NoFilters(), None], ids=["unfiltered", "filtered"])
 @pytest.mark.parametrize(("newest", "is_proof"), [(2, False), (LAST.height - 1, False), (LAST.height, True)])
 def test_block_below_the_watermark_is_never_new(kind, filters, newest, is_proof):
-    scene = Scene(kind, [tip(newest - 1)], filters=filters).block(newest)
+    scene = Scene(trust=kind, rpc=[[tip(newest - 1)]], filters=filters).block(newest)
     assert (scene.check() is None) is is_proof
 
 
 @EITHER_DOUBT
 def test_block_from_another_network_leaves_the_guard_watching_for_a_real_one(kind):
-    scene = Scene(kind, NO_VOTE, [tip(1)]).block(2, "1").reconnect().block(3, "1").block(4, "1")
+    scene = Scene(trust=kind, rpc=[NO_VOTE, [tip(1)]]).block(2, "1").reconnect().block(3, "1").block(4, "1")
     assert (scene.filters.awaits_block, scene.show(NO_VOTE).ask_patiently()) == (True, "awaiting-proof")
     assert scene.block().ask(NEXT) == "new-block"
 
@@ -149,7 +149,7 @@ def test_exception_needs_responses_from_after_the_last_interruption(event):
     ],
 )
 def test_exception_applies_only_if_the_guard_remembers_the_latest_block(kind, mark, commit_round, is_allowed):
-    scene = Scene(kind, [tip(needs_key=True, commit_round=commit_round)], mark=mark, filters=NoFilters())
+    scene = Scene(trust=kind, rpc=[[tip(needs_key=True, commit_round=commit_round)]], mark=mark, filters=NoFilters())
     assert (scene.check() is None) is is_allowed
 
 
@@ -181,7 +181,7 @@ def test_first_activation_relies_on_its_state_file_only_without_a_source_of_bloc
 
 @pytest.mark.parametrize(("nodes", "is_allowed"), [((), True), ((OWN,), True), ((OWN, NO_VOTE), False)])
 def test_setting_waives_the_proof_only_without_a_sentry(nodes, is_allowed):
-    assert (Scene(MAYBE_RESTORED, *nodes).without_proof().check() is None) is is_allowed
+    assert (Scene(trust=MAYBE_RESTORED, rpc=nodes).without_proof().check() is None) is is_allowed
 
 
 @EITHER_DOUBT
@@ -195,6 +195,6 @@ def test_faulty_filter_can_neither_admit_a_vote_nor_vouch_for_the_guard(kind, is
         prepare=lambda *_: accepted,
         screen=lambda *_: SimpleNamespace(rule=accepted, is_final=is_final),
     )
-    scene = Scene(kind, NO_VOTE, filters=filters)
+    scene = Scene(trust=kind, rpc=[NO_VOTE], filters=filters)
     assert isinstance(scene.check(), Refused | Blocked)
     assert (scene.tick().report.is_intact, scene.marker.at) == (False, None)

@@ -101,10 +101,10 @@ def test_version_is_raised_only_when_the_custody_field_is_used(custody, version)
 @pytest.mark.parametrize(
     ("stored", "expected"),
     [
-        (1 << 62, replace(PLAIN.unproven_if_ours(), is_imported=True)),
-        ((1 << 62) + 1, PLAIN.unproven_if_ours()),
-        ((1 << 62) + 31, PLAIN.unproven_if_ours()),
-        ((1 << 62) + (1 << 61), replace(PLAIN, custody=Custody(0, Holder.EXPORTED))),
+        pytest.param(1 << 62, replace(PLAIN.unproven_if_ours(), is_imported=True), id="imported"),
+        pytest.param((1 << 62) + 1, PLAIN.unproven_if_ours(), id="unproven"),
+        pytest.param((1 << 62) + 31, PLAIN.unproven_if_ours(), id="highest low bits"),
+        pytest.param((1 << 62) + (1 << 61), replace(PLAIN, custody=Custody(0, Holder.EXPORTED)), id="exported"),
     ],
 )
 def test_custody_is_decoded_from_the_heights_that_every_release_stores(stored, expected):

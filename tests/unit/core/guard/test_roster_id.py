@@ -53,8 +53,8 @@ ACTIVATION = activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), b"bytes", 7
         activation_digest(RosterId(1, b"g" * 32), hrs(5, 1, 3), b"bytes", 7),
         activation_digest(RosterId(1, b"g" * 32), hrs(6, 0, 3), b"bytes", 7),
         activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), b"others", 7),
-        activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), b"", 7),
-        activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), None, 7),
+        activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), sign_bytes=b"", accepted_at=7),
+        activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), sign_bytes=None, accepted_at=7),
         activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), b"bytes", 8),
     ],
 )

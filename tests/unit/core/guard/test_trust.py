@@ -67,7 +67,7 @@ TRANSITIONS = {
 
 
 def verified(*nodes, **how):
-    scene = Scene(INTACT, *nodes, **how)
+    scene = Scene(trust=INTACT, rpc=nodes, **how)
     assert (scene.check(), scene.kind) == (None, VERIFIED)
     return scene
 
@@ -89,13 +89,13 @@ class TestTransitions:
 
     @pytest.mark.parametrize("change", [{"armed": False}, {"custody": Custody(1, Holder.EXPORTED)}])
     def test_vote_that_the_guard_refuses_anyway_does_not_verify_it(self, change):
-        scene = Scene(INTACT)
+        scene = Scene(trust=INTACT)
         scene.record = replace(scene.record, **change)
         assert (scene.check(), scene.kind) == (None, INTACT)
 
     def test_unproven_record_is_noticed_at_startup_and_before_a_vote(self):
-        assert Scene(UNPROVEN, has_node=False).kind is UNPROVEN
-        scene = Scene(INTACT, NO_VOTE)
+        assert Scene(trust=UNPROVEN, has_node=False).kind is UNPROVEN
+        scene = Scene(trust=INTACT, rpc=[NO_VOTE])
         scene.record = replace(scene.record, is_unproven=True)
         assert scene.ask_patiently() == "no-proof"
 
@@ -115,16 +115,16 @@ class TestTransitions:
 
     @pytest.mark.parametrize(("stopped", "expected"), [(60, INTACT), (60.25, MAYBE_RESTORED)])
     def test_marker_expires_a_minute_after_its_process(self, stopped, expected):
-        assert Scene(INTACT, stopped=stopped).kind is expected
+        assert Scene(trust=INTACT, stopped=stopped).kind is expected
 
     def test_idle_guard_renews_its_marker_every_second_and_when_it_closes(self):
-        scene = Scene(INTACT, has_node=False)
+        scene = Scene(trust=INTACT, has_node=False)
         assert scene.wait(601.75).marker.at == scene.now - 0.75
         scene.verifier.close()
         assert scene.marker.at == scene.now
 
     def test_guard_that_may_have_lost_votes_leaves_no_marker_even_after_a_new_block(self):
-        scene = Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().wait(5)
+        scene = Scene(trust=MAYBE_RESTORED, rpc=[NO_VOTE]).block().reconnect().wait(5)
         scene.verifier.close()
         assert (scene.marker.at, scene.report.is_intact) == (None, False)
 
@@ -151,12 +151,12 @@ class TestInterruptions:
     @pytest.mark.parametrize(
         ("pause", "step", "expected"),
         [
-            (2, 0, VERIFIED),
-            (0, 1, VERIFIED),
-            (0, -1, VERIFIED),
-            (2.25, 0, INTACT),
-            (0, 1.25, INTACT),
-            (0, -1.25, INTACT),
+            pytest.param(2, 0, VERIFIED, id="longest harmless pause"),
+            pytest.param(0, 1, VERIFIED, id="longest harmless step forward"),
+            pytest.param(0, -1, VERIFIED, id="longest harmless step back"),
+            pytest.param(2.25, 0, INTACT, id="long pause"),
+            pytest.param(0, 1.25, INTACT, id="long step forward"),
+            pytest.param(0, -1.25, INTACT, id="long step back"),
         ],
     )
     def test_pause_or_clock_step_is_noticed_before_the_next_vote(self, pause, step, expected):
@@ -175,22 +175,22 @@ class TestInterruptions:
         assert scene.wait(0.25).tick(is_served=False).kind is INTACT
 
     def test_discarded_tip_does_not_commit_the_first_height(self):
-        assert Scene(INTACT, OWN, mark=NEVER).reconnect().ask(hrs(1, 0, 2)) == "next-height"
+        assert Scene(trust=INTACT, rpc=[OWN], mark=NEVER).reconnect().ask(hrs(1, 0, 2)) == "next-height"
 
     def test_request_shows_that_a_node_is_connected(self):
-        scene = Scene(MAYBE_RESTORED, SILENT, has_node=False)
+        scene = Scene(trust=MAYBE_RESTORED, rpc=[SILENT], has_node=False)
         scene.ask()
         assert scene.show(NO_VOTE).block().ask(NEXT) == "new-block"
 
     @pytest.mark.parametrize("node", [NO_VOTE, COMMITTED])
     def test_responses_are_discarded_but_not_which_node_is_ours(self, node):
-        for scene in (verified(OWN, NO_VOTE), Scene(MAYBE_RESTORED, OWN, NO_VOTE)):
+        for scene in (verified(OWN, NO_VOTE), Scene(trust=MAYBE_RESTORED, rpc=[OWN, NO_VOTE])):
             scene.show(OWN, node).reconnect()
             assert (scene.ask(), scene.silent) == ("awaiting-sentry", ["1"])
 
     @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Action.SKIP, 8), (SILENT, Action.WAIT, None)])
     def test_refusal_is_still_shown_afterwards_but_a_hold_is_not(self, node, outcome, height):
-        scene = Scene(INTACT, node)
+        scene = Scene(trust=INTACT, rpc=[node])
         scene.ask()
         assert scene.reconnect().filters.height_of(outcome) == height
 
@@ -201,45 +201,45 @@ class TestOtherGuards:
 
     @pytest.mark.parametrize("mark", [NEVER, LAST])
     def test_majority_that_has_lost_nothing_makes_the_guard_intact(self, mark):
-        scene = Scene(MAYBE_RESTORED, mark=mark).peer("b", mark).peer("c", NEVER).tick()
+        scene = Scene(trust=MAYBE_RESTORED, mark=mark).peer("b", mark).peer("c", NEVER).tick()
         assert (scene.kind, scene.report.is_intact, scene.announcements, scene.raised) == (INTACT, True, 1, None)
 
     @pytest.mark.parametrize("flaw", [{"is_intact": False}, {"roster_id": NO_ROSTER}, {"file_id": bytes(16)}])
     def test_only_members_that_have_lost_nothing_count(self, flaw):
-        assert Scene(MAYBE_RESTORED).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MAYBE_RESTORED
+        assert Scene(trust=MAYBE_RESTORED).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MAYBE_RESTORED
 
     def test_they_cannot_rule_out_another_signer(self):
-        scene = Scene(UNPROVEN).peer("b", NEXT).peer("c", NEXT).tick()
+        scene = Scene(trust=UNPROVEN).peer("b", NEXT).peer("c", NEXT).tick()
         assert (scene.kind, scene.raised) == (UNPROVEN, None)
 
     def test_guard_adopts_their_highest_vote_once_it_knows_the_bytes(self):
-        scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
+        scene = Scene(trust=MAYBE_RESTORED).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
         assert (scene.kind, scene.raised, scene.check().because) == (MAYBE_RESTORED, None, RefusedBecause.NOT_READY)
         assert scene.peer("c", ASKED, self.ONE).check() == Watermark(ASKED, self.ONE)
         scene.last_issued = self.ONE
         assert scene.tick().raised == Watermark(ASKED, self.ONE)
 
     def test_guard_adopts_no_bytes_but_those_that_they_hold(self):
-        scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", ASKED, self.OTHER)
+        scene = Scene(trust=MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", ASKED, self.OTHER)
         scene.last_issued = self.ONE
         assert scene.check().because is RefusedBecause.NOT_READY
 
     def test_unknown_vote_is_blocked_only_once_a_later_one_is_requested(self):
-        scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", LAST)
+        scene = Scene(trust=MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", LAST)
         assert (scene.check().because, scene.check(NEXT)) == (RefusedBecause.NOT_READY, Watermark(ASKED))
 
     @pytest.mark.parametrize("stored", [(ONE, OTHER), (None, None)])
     def test_hrs_without_a_single_vote_is_blocked(self, stored):
-        assert Scene(MAYBE_RESTORED).peer("b", ASKED, stored[0]).peer("c", ASKED, stored[1]).tick().raised == Watermark(
-            ASKED
-        )
+        assert Scene(trust=MAYBE_RESTORED).peer("b", ASKED, stored[0]).peer(
+            "c", ASKED, stored[1]
+        ).tick().raised == Watermark(ASKED)
 
     def test_intact_guard_continues_from_the_highest_vote_of_any_guard(self):
-        assert Scene(INTACT, mark=GAP).peer("b", GAP).peer("c", LAST).ask() == "next-height"
-        assert Scene(INTACT).peer("b", GAP).ask() == "next-height"
+        assert Scene(trust=INTACT, mark=GAP).peer("b", GAP).peer("c", LAST).ask() == "next-height"
+        assert Scene(trust=INTACT).peer("b", GAP).ask() == "next-height"
 
     def test_guard_without_a_roster_learns_nothing(self):
-        scene = Scene(MAYBE_RESTORED, NO_VOTE).peer("b", LAST).peer("c", LAST)
+        scene = Scene(trust=MAYBE_RESTORED, rpc=[NO_VOTE]).peer("b", LAST).peer("c", LAST)
         scene.roster = None
         assert scene.ask() == "awaiting-proof"
 
@@ -248,15 +248,17 @@ class TestReport:
     @pytest.mark.parametrize(
         ("scene", "expected"),
         [
-            pytest.param(lambda: Scene(INTACT, NO_VOTE), (True, 0, False), id="verified"),
-            pytest.param(lambda: Scene(INTACT, COMMITTED), (True, 0, False), id="intact"),
-            pytest.param(lambda: Scene(INTACT, mark=GAP), (False, 8, False), id="skips one height"),
-            pytest.param(lambda: Scene(MAYBE_RESTORED, SILENT), (False, 0, False), id="waits for a sentry"),
-            pytest.param(lambda: Scene(MAYBE_RESTORED, NO_VOTE), (False, 8, True), id="holds"),
-            pytest.param(lambda: Scene(MAYBE_RESTORED, COMMITTED), (False, 8, True), id="refuses"),
-            pytest.param(lambda: Scene(MAYBE_RESTORED, VOTE), (False, 9, True), id="has lost a vote at this height"),
+            pytest.param(lambda: Scene(trust=INTACT, rpc=[NO_VOTE]), (True, 0, False), id="verified"),
+            pytest.param(lambda: Scene(trust=INTACT, rpc=[COMMITTED]), (True, 0, False), id="intact"),
+            pytest.param(lambda: Scene(trust=INTACT, mark=GAP), (False, 8, False), id="skips one height"),
+            pytest.param(lambda: Scene(trust=MAYBE_RESTORED, rpc=[SILENT]), (False, 0, False), id="waits for a sentry"),
+            pytest.param(lambda: Scene(trust=MAYBE_RESTORED, rpc=[NO_VOTE]), (False, 8, True), id="holds"),
+            pytest.param(lambda: Scene(trust=MAYBE_RESTORED, rpc=[COMMITTED]), (False, 8, True), id="refuses"),
             pytest.param(
-                lambda: Scene(MAYBE_RESTORED, sentry(voted=hrs(8, 0, 3)), mark=hrs(8, 0, 3)),
+                lambda: Scene(trust=MAYBE_RESTORED, rpc=[VOTE]), (False, 9, True), id="has lost a vote at this height"
+            ),
+            pytest.param(
+                lambda: Scene(trust=MAYBE_RESTORED, rpc=[sentry(voted=hrs(8, 0, 3))], mark=hrs(8, 0, 3)),
                 (False, 8, True),
                 id="knows its vote",
             ),
@@ -275,29 +277,31 @@ class TestReport:
         ],
     )
     def test_withheld_height_is_reported_until_there_is_proof(self, prove):
-        scene = Scene(MAYBE_RESTORED, sentry(1), mark=NEVER)
+        scene = Scene(trust=MAYBE_RESTORED, rpc=[sentry(1)], mark=NEVER)
         scene.ask(hrs(1, 0, 2))
         assert scene.tick(is_served=False).block(1).block(2).report.skipped == 1
         assert not prove(scene.tick().show(NO_VOTE)).report.awaits_proof
 
     @pytest.mark.parametrize(("node", "expected"), [(NO_VOTE, False), (VOTE, True)])
     def test_old_height_is_not_reported_once_a_new_block_covers_the_next_one(self, node, expected):
-        (scene := Scene(MAYBE_RESTORED, node).block()).ask()
+        (scene := Scene(trust=MAYBE_RESTORED, rpc=[node]).block()).ask()
         assert scene.report.awaits_proof is expected
 
     def test_height_after_a_block_from_a_later_round_is_reported(self):
-        (scene := Scene(MAYBE_RESTORED, NO_VOTE).block(commit_round=1)).show([VoteObservation((9, 0))]).ask(NEXT)
+        (scene := Scene(trust=MAYBE_RESTORED, rpc=[NO_VOTE]).block(commit_round=1)).show([VoteObservation((9, 0))]).ask(
+            NEXT
+        )
         assert (scene.report.skipped, scene.block(9).report.awaits_proof) == (9, False)
 
     def test_confirmation_ends_the_report_of_a_skipped_height(self):
-        (scene := Scene(INTACT, mark=GAP)).ask()
+        (scene := Scene(trust=INTACT, mark=GAP)).ask()
         assert (scene.then(Confirmed(8)).report.skipped, scene.filters.ruling) == (0, None)
 
     def test_own_node_alone_does_not_end_the_wait_for_proof(self):
-        scene = Scene(MAYBE_RESTORED, SILENT, mark=GAP)
+        scene = Scene(trust=MAYBE_RESTORED, rpc=[SILENT], mark=GAP)
         assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("no-proof", "no-proof")
         assert scene.report.awaits_proof
 
     def test_guard_that_the_others_sign_without_reports_that_it_needs_proof(self):
-        scene = Scene(UNPROVEN, SILENT)
+        scene = Scene(trust=UNPROVEN, rpc=[SILENT])
         assert (scene.ask(), scene.ask(NEXT), scene.report.skipped) == ("awaiting-sentry", "awaiting-sentry", 9)

@@ -64,27 +64,30 @@ class Marker:
 
 
 class Scene(OfflineHost):
-    """Guard "a" of three, which last voted at `mark`. Each of `nodes` holds the responses of one endpoint in `rpc`."""
+    """Guard "a" of three, which starts in the state `trust` and last voted at `mark`.
 
-    def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True, stopped=1, filters=None):
+    Each item of `rpc` holds the responses of one endpoint.
+    """
+
+    def __init__(self, trust, *, rpc=(), mark=LAST, reset=None, has_node=True, stopped=1, filters=None):
         self.now = 100.0
         self.skew = 0.0
         self.roster = first("abc", 2)
         self.reset = reset
         self.peer_guards = {}
-        self.node_names = tuple(map(str, range(len(nodes))))
+        self.node_names = tuple(map(str, range(len(rpc))))
         self.queries = []
         self.logged = []
         self.announcements = 0
-        self.record = replace(record(mark), is_unproven=kind is UNPROVEN)
-        self.marker = Marker(Mark(state_digest(self.record), self.now - stopped) if kind is INTACT else None)
+        self.record = replace(record(mark), is_unproven=trust is UNPROVEN)
+        self.marker = Marker(Mark(state_digest(self.record), self.now - stopped) if trust is INTACT else None)
         self.identifying = ()
         self.filters = filters or filters_for(self, lambda: self.now)
         self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
         self.verifier.start(self.record, self.marker)
         if has_node:
             self.tick()
-        self.show(*nodes)
+        self.show(*rpc)
 
     def ask_nodes(self, height):
         self.queries.append(height)
@@ -176,4 +179,4 @@ class Scene(OfflineHost):
 
 def activated(*nodes, mark=LAST, **more):
     """Return a scene whose guard this very process has activated at `mark`."""
-    return Scene(UNPROVEN, *nodes, mark=mark, **more).then(Vouched()).tick().show(*nodes)
+    return Scene(trust=UNPROVEN, rpc=nodes, mark=mark, **more).then(Vouched()).tick().show(*nodes)

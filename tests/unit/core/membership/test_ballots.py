@@ -67,7 +67,7 @@ class TestSignedStatement:
         "forged",
         [
             {"body": msgspec.msgpack.encode(Agreement(ABC.id.hash, 3, ABD.id.hash))},
-            {"key": sign("b")(Agreement(b"", 0, b"")).key},
+            {"key": sign("b")(Agreement(roster=b"", ballot=0, next=b"")).key},
             {"key": b"short"},
             {"signature": bytes(64)},
             {"signature": b""},

@@ -20,6 +20,7 @@ from cmkms.replica.membership.ballot_leader import next_ballot
 from tests.support.guard_records import CHAIN, KEY_HASH, hrs
 from tests.support.voters import first, member, members
 
+BALLOT = 2
 ABC = first("abc", 2)
 ABD = Plan(members("abd"), 2)
 ACD = Plan(members("acd"), 2)
@@ -45,28 +46,28 @@ def following(plan, begins, before=ABC):
 class TestSuccessorSelection:
     def test_change_needs_a_quorum(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            derive_successor(ABC, 2, stated(a=at(5)), ABD)
-        assert derive_successor(ABC, 2, stated(a=at(5), b=at(5)), ABD) == following(ABD, at(5))
+            derive_successor(ABC, BALLOT, stated(a=at(5)), ABD)
+        assert derive_successor(ABC, BALLOT, stated(a=at(5), b=at(5)), ABD) == following(ABD, at(5))
 
     def test_change_with_key_shares_needs_the_remaining_members(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
         with pytest.raises(RosterError, match="too few of the remaining members"):
-            derive_successor(shared, 2, stated(a=at(5), c=at(5)), ABD)
-        assert derive_successor(shared, 2, stated(a=at(5), c=at(5)), ACD).members == ACD.members
+            derive_successor(shared, BALLOT, stated(a=at(5), c=at(5)), ABD)
+        assert derive_successor(shared, BALLOT, stated(a=at(5), c=at(5)), ACD).members == ACD.members
 
     def test_leaving_members_do_not_raise_the_watermark_with_key_shares(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
-        assert derive_successor(shared, 2, stated(a=at(5), b=at(9), c=at(50)), ABD).begins == at(9)
-        assert derive_successor(shared, 2, stated(a=at(5), b=at(9), c=at(1)), ABD).begins == at(9)
+        assert derive_successor(shared, BALLOT, stated(a=at(5), b=at(9), c=at(50)), ABD).begins == at(9)
+        assert derive_successor(shared, BALLOT, stated(a=at(5), b=at(9), c=at(1)), ABD).begins == at(9)
 
     def test_non_members_and_other_ballots_do_not_count(self):
         reported = [*stated(a=at(5), d=at(5)), *stated(ballot=3, b=at(5))]
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            derive_successor(ABC, 2, reported, ABD)
+            derive_successor(ABC, BALLOT, reported, ABD)
 
     def test_repeated_statement_counts_once(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            derive_successor(ABC, 2, stated(a=at(5)) * 2, ABD)
+            derive_successor(ABC, BALLOT, stated(a=at(5)) * 2, ABD)
 
     def test_change_that_a_member_already_voted_for_is_completed(self):
         begun = Choice(2, following(ABD, at(5)))
@@ -80,12 +81,14 @@ class TestSuccessorSelection:
         assert derive_successor(ABC, 4, [replace(a, voted=newer), replace(b, voted=older)], ABD) == newer.roster
 
     def test_change_can_fall_back_to_the_same_members(self):
-        again = derive_successor(ABC, 2, stated(a=at(5), b=at(5)), ABC.unchanged_plan)
+        again = derive_successor(ABC, BALLOT, stated(a=at(5), b=at(5)), ABC.unchanged_plan)
         assert (again.members, again.number) == (ABC.members, 2)
         assert again.id != ABC.id
 
     def test_watermark_reset_applies_to_all_guards(self):
-        roster = derive_successor(ABC, 2, stated(a=at(900), b=at(900)), replace(ABC.unchanged_plan, lowers_to=NEVER))
+        roster = derive_successor(
+            ABC, BALLOT, stated(a=at(900), b=at(900)), replace(ABC.unchanged_plan, lowers_to=NEVER)
+        )
         assert (roster.begins, roster.lowered) == (Watermark(NEVER), True)
 
 
@@ -95,42 +98,42 @@ class TestLostGuard:
     def test_new_file_may_vote_if_quorum_is_all_members(self):
         all_sign = first("abc", 3)
         a, b, c = stated(a=at(6, b"x"), b=at(6, b"x"), c=Watermark(NEVER))
-        roster = derive_successor(all_sign, 2, [a, b, replace(c, is_replacement=True)], all_sign.unchanged_plan)
+        roster = derive_successor(all_sign, BALLOT, [a, b, replace(c, is_replacement=True)], all_sign.unchanged_plan)
         assert roster.begins == at(6, b"x")
 
     def test_new_file_may_not_vote_if_quorum_is_two_of_three(self):
         a, c = stated(a=at(5), c=Watermark(NEVER))
         with pytest.raises(RosterError, match="lost their guards"):
-            derive_successor(ABC, 2, [a, replace(c, is_replacement=True)], ABD)
+            derive_successor(ABC, BALLOT, [a, replace(c, is_replacement=True)], ABD)
 
 
 class TestInitialWatermark:
     def test_keeps_the_bytes_that_may_have_been_signed(self):
-        assert starting_watermark(3, 2, [at(6, b"x"), at(5)]) == at(6, b"x")
+        assert starting_watermark(roster_size=3, quorum_size=2, reported=[at(6, b"x"), at(5)]) == at(6, b"x")
 
     def test_is_blocked_if_either_of_two_votes_may_have_been_signed(self):
-        assert starting_watermark(3, 2, [at(6, b"x"), at(6, b"y")]) == at(6)
+        assert starting_watermark(roster_size=3, quorum_size=2, reported=[at(6, b"x"), at(6, b"y")]) == at(6)
 
     def test_stays_open_if_nothing_can_have_been_signed(self):
         assert starting_watermark(3, 2, [at(6, b"x"), at(6, b"y"), at(5)]) == at(6, step=2)
 
     def test_blocked_guard_may_have_accepted_any_bytes(self):
-        assert starting_watermark(3, 2, [at(6, b"x"), at(6), at(5)]) == at(6, b"x")
+        assert starting_watermark(roster_size=3, quorum_size=2, reported=[at(6, b"x"), at(6), at(5)]) == at(6, b"x")
 
     def test_one_dishonest_member_of_five_has_no_effect(self):
         signed = [at(6, b"x")] * 3
         for lie in (Watermark(NEVER), at(6, b"y"), at(10**9, b"y")):
-            assert starting_watermark(5, 4, [*signed, lie]) == at(6, b"x")
+            assert starting_watermark(roster_size=5, quorum_size=4, reported=[*signed, lie]) == at(6, b"x")
 
     def test_watermark_far_above_all_others_needs_corroboration(self):
         far = at(7 + MAX_HEIGHT_LEAD, b"y")
         with pytest.raises(RosterError, match="bring one more replica online"):
-            starting_watermark(3, 2, [at(6, b"x"), far])
+            starting_watermark(roster_size=3, quorum_size=2, reported=[at(6, b"x"), far])
         assert starting_watermark(3, 2, [at(6, b"x"), far], highest_signed=hrs(7)) == far
-        assert starting_watermark(3, 2, [at(6, b"x"), far, at(6, b"x")]) == at(6, b"x")
+        assert starting_watermark(roster_size=3, quorum_size=2, reported=[at(6, b"x"), far, at(6, b"x")]) == at(6, b"x")
 
     def test_standalone_replica_starts_at_its_watermark(self):
-        assert starting_watermark(1, 1, [at(6, b"x")]) == at(6, b"x")
+        assert starting_watermark(roster_size=1, quorum_size=1, reported=[at(6, b"x")]) == at(6, b"x")
 
 
 class TestWatermarkAfterChange:
@@ -162,20 +165,20 @@ class TestLegacyChange:
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
         for other in (ACD, ABC.unchanged_plan):
             with pytest.raises(RosterError, match="a membership change to a, b, d; approve"):
-                derive_successor(ABC, 2, [self.moved(a, ABD), b], other)
-        assert derive_successor(ABC, 2, [self.moved(a, ABD), b, c], ACD).members == ACD.members
+                derive_successor(ABC, BALLOT, [self.moved(a, ABD), b], other)
+        assert derive_successor(ABC, BALLOT, [self.moved(a, ABD), b, c], ACD).members == ACD.members
 
     def test_current_approval_sets_the_threshold(self):
         a, b = stated(a=at(5), b=at(5))
         plan = replace(ABD, needed=3, epoch=NEW_EPOCH)
-        assert derive_successor(ABC, 2, [self.moved(a, ABD), b], plan) == following(plan, at(5))
+        assert derive_successor(ABC, BALLOT, [self.moved(a, ABD), b], plan) == following(plan, at(5))
 
     def test_two_unfinished_changes_need_one_more_guard(self):
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
         reported = [self.moved(a, ABD), self.moved(b, ACD)]
         with pytest.raises(RosterError, match="two different membership changes"):
-            derive_successor(ABC, 2, reported, ACD)
-        assert derive_successor(ABC, 2, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
+            derive_successor(ABC, BALLOT, reported, ACD)
+        assert derive_successor(ABC, BALLOT, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
 
 
 class TestRoster:

@@ -28,7 +28,7 @@ def observing(home, url):
         replica=(f"kms-0#{key_of('kms-0').public_key.hex()}",),
         node_rpc=url,
     )
-    relay = Relay(load_relay_config(flags, {}), Identity.from_seed(b"r" * 32), None, None, None)
+    relay = Relay(load_relay_config(flags, {}), Identity.from_seed(b"r" * 32), handover=None, log=None, fatal=None)
     reported = []
     relay._dispatcher.announce = lambda shown: reported.append(unpack(shown))
     return relay, reported, asyncio.create_task(relay._keep_observing_chain())

@@ -66,7 +66,13 @@ class Scene:
 
 
 @pytest.mark.parametrize(
-    ("waited", "held", "counted"), [(1.5, 0.0, 1.5), (1.5, 1.25, 0.25), (3.0, 1.5, 1.5), (1.5, 9.0, 0.0)]
+    ("waited", "held", "counted"),
+    [
+        pytest.param(1.5, 0.0, 1.5, id="no hold"),
+        pytest.param(1.5, 1.25, 0.25, id="mostly held"),
+        pytest.param(3.0, 1.5, 1.5, id="slow after a hold"),
+        pytest.param(1.5, 9.0, 0.0, id="hold longer than the wait"),
+    ],
 )
 def test_only_the_wait_beyond_a_hold_counts_against_a_replica(waited, held, counted):
     scene = Scene()
@@ -76,7 +82,7 @@ def test_only_the_wait_beyond_a_hold_counts_against_a_replica(waited, held, coun
 
 
 def test_wait_for_the_memberships_of_other_replicas_does_not_count():
-    standalone = [KeyMembership(CHAIN, bytes.fromhex(KEY.address), 1, 1)]
+    standalone = [KeyMembership(CHAIN, bytes.fromhex(KEY.address), number=1, needed=1)]
     scene = Scene(standalone)
     scene.advance(GATHER_SECONDS)
     while scene.dispatcher.pending_responses["kms-0"] > 1:  # The pings come first.

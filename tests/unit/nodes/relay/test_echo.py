@@ -18,7 +18,12 @@ async def next_request(replica):
 
 
 @pytest.mark.parametrize(
-    ("version", "size", "echoed"), [("0.38.27", 9_900, 9_900), ("0.38.27", 10_100, 0), ("0.40.1", 200_000, 200_000)]
+    ("version", "size", "echoed"),
+    [
+        pytest.param("0.38.27", 9_900, 9_900, id="fits an old node"),
+        pytest.param("0.38.27", 10_100, 0, id="too large for an old node"),
+        pytest.param("0.40.1", 200_000, 200_000, id="fits a new node"),
+    ],
 )
 async def test_extension_is_echoed_according_to_the_version_of_the_node(tmp_path, version, size, echoed):
     request = precommit(extension=b"x" * size)

@@ -23,7 +23,7 @@ def elected(names, number=2, *, lowered=True, **approved_at):
         sign(name)(Approval(before.id.hash, machines(names), roster.needed, at, RESET_TO))
         for name, at in approved_at.items()
     )
-    return MembershipProof(before, roster, 1, (), approvals)
+    return MembershipProof(before, roster, ballot=1, votes=(), approvals=approvals)
 
 
 def test_latest_reset_is_dated_by_the_local_operators_approval():
@@ -31,7 +31,14 @@ def test_latest_reset_is_dated_by_the_local_operators_approval():
     assert last_reset(proofs, RECORD) == WatermarkReset(200)
 
 
-@pytest.mark.parametrize(("names", "height", "is_exact"), [("a", 2, True), ("a", 3, False), ("abc", 2, False)])
+@pytest.mark.parametrize(
+    ("names", "height", "is_exact"),
+    [
+        pytest.param("a", 2, True, id="standalone and unused"),
+        pytest.param("a", 3, False, id="standalone and used"),
+        pytest.param("abc", 2, False, id="cluster"),
+    ],
+)
 def test_without_an_approval_the_last_write_is_exact_only_for_an_unused_standalone_guard(names, height, is_exact):
     reset = last_reset([elected(names)], replace(RECORD, hrs=end_of(height)))
     assert reset == WatermarkReset(WRITTEN_AT, is_exact=is_exact)

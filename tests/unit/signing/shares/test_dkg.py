@@ -30,7 +30,7 @@ def secret_of(epochs, *ids):
 
 
 def test_any_two_of_three_shares_yield_the_key_but_one_does_not():
-    epochs = epochs_of(run(plan_first(CONTEXT, 0, ["a", "b", "c"], 2)))
+    epochs = epochs_of(run(plan_first(CONTEXT, since=0, members=["a", "b", "c"], threshold=2)))
     key = {epoch.group_key for epoch in epochs.values()}
     for pair in itertools.combinations("abc", 2):
         assert {ED25519.base(secret_of(epochs, *pair))} == key
@@ -48,7 +48,7 @@ def test_resharing_to_other_hosts_preserves_the_key():
     assert ED25519.base(secret_of(new, "d", "f")) == seed.verify_key.encode()
     assert [new[name].index for name in "def"] == [4, 5, 6]
     with pytest.raises(ValueError, match="requires 4"):
-        plan_next(CONTEXT, 0, six["f"], 3, [*"def"], [*"def"], 2)
+        plan_next(CONTEXT, since=0, old=six["f"], number=3, dealers=[*"def"], members=[*"def"], threshold=2)
     # Shares from different epochs cannot be combined.
     mixed = {six["d"].index: six["d"].secret_share, new["e"].index: new["e"].secret_share}
     assert ED25519.base(interpolate(ED25519, mixed)) != seed.verify_key.encode()
@@ -61,7 +61,7 @@ def test_tampered_share_aborts_the_session_and_blames_the_dealer(at):
             return data
         return data[:at] + bytes([data[at] ^ 1]) + data[at:][1:]
 
-    outcomes = run(plan_first(CONTEXT, 0, ["a", "b", "c"], 2), tamper=tamper)
+    outcomes = run(plan_first(CONTEXT, since=0, members=["a", "b", "c"], threshold=2), tamper=tamper)
     assert {(outcome.who, outcome.by) for outcome in outcomes.values() if isinstance(outcome, Failed)} == {("b", "c")}
     assert len(outcomes) == 3
 
@@ -77,7 +77,7 @@ def test_corrupt_epoch_is_rejected():
 
 
 def test_invalid_plan_is_rejected():
-    plan = plan_first(CONTEXT, 0, ["a", "b", "c"], 2)
+    plan = plan_first(CONTEXT, since=0, members=["a", "b", "c"], threshold=2)
     first = plan.members[0]
     for fault in (
         {"threshold": 4},
@@ -111,7 +111,7 @@ def test_malformed_message_is_blamed_on_its_sender(step, sender, to):
     def tamper(one, other, data):
         return said if (one, other, data[0]) == (sender, to, said[0]) or (said[0] == 4 and one == sender) else data
 
-    outcomes = run(plan_first(CONTEXT, 0, ["a", "b", "c"], 2), tamper=tamper)
+    outcomes = run(plan_first(CONTEXT, since=0, members=["a", "b", "c"], threshold=2), tamper=tamper)
     assert sender in {outcome.who for outcome in outcomes.values() if isinstance(outcome, Failed)}
 
 
