@@ -10,7 +10,7 @@ from tests.support.markdown import FENCE, LINK, anchors, inline_code, links
 
 ELSEWHERE = re.compile(r"[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 
-PATH = re.compile(r"[\w.][\w./-]*")
+PATH = re.compile(r"(?!\d)[\w.][\w./-]*")  # `4/0/2` is an HRS.
 OWN_PATH = re.compile(rf"({'|'.join(re.escape(path.name) for path in ROOT.iterdir() if path.is_dir())})/.*|.*\.py")
 BASE = re.compile(r"relative to `([\w/]+/)`|in `([\w/]+/)` \|")
 """Matches the sentence or column heading with which a page says where its paths start."""
