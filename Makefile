@@ -148,6 +148,16 @@ chains: $(DEV)
 	$(PYTEST) -m realnode tests/chain/test_cosmos_sdk.py tests/chain/test_chain_upgrades.py tests/chain/test_gno.py \
 		tests/chain/test_node_move.py
 
+# benchmarks/README.md
+.PHONY: bench failover
+bench: $(DEV)
+	$(BIN)/python benchmarks/sign_latency.py $(BENCH_ARGS)
+	$(BIN)/python -m benchmarks.floor
+	$(BIN)/python -m benchmarks.startup
+
+failover: $(DEV)
+	$(BIN)/python benchmarks/failover.py $(BENCH_ARGS)
+
 # docs/design/spec/README.md
 .PHONY: spec
 spec: $(RUNTIME)
