@@ -285,11 +285,9 @@ def test_unreadable_files_suggest_copying_instead_of_chown(operator, tmp_path, c
     (tmp_path / "old" / closed).chmod(0o600)
     with as_service():
         ran = operator.run("import", str(tmp_path / "old"), "--out", str(tmp_path / "homes"))
-    assert (ran.code, ("into one directory that this user can read") in ran.err, "chown" in ran.err) == (
-        2,
-        True,
-        False,
-    ), ran
+    assert ran.code == 2, ran
+    assert "into one directory that this user can read" in ran.err, ran
+    assert "chown" not in ran.err, ran
 
 
 def test_secp256k1_key_from_tmkms_is_imported_but_cannot_be_split(operator, tmp_path):

@@ -86,10 +86,8 @@ def test_guard_states_are_counted_per_replica():
 
 def test_chain_without_fault_tolerance_is_named():
     shown = summary(chains({"juno-1": {"spare": 0}}))
-    assert (shown.count, shown.extent) == (
-        "for 30 of 30 chains",
-        "but signing will stop if one more replica fails for juno-1",
-    )
+    assert shown.count == "for 30 of 30 chains"
+    assert shown.extent == "but signing will stop if one more replica fails for juno-1"
 
 
 def test_doctor_lists_config_errors_first(ready):

@@ -44,10 +44,8 @@ def test_nothing_is_changed_without_confirmation(begun):
 
 def test_non_interactive_run_suggests_confirm_option(begun):
     ran = begun.at_home("cluster", "retry-activation", "--restart")
-    assert (ran.code, ran.err.splitlines()[-1]) == (
-        1,
-        ("nothing was changed; to run this non-interactively, pass --confirm testnet-1"),
-    )
+    assert ran.code == 1
+    assert ran.err.splitlines()[-1] == "nothing was changed; to run this non-interactively, pass --confirm testnet-1"
     assert guard_file(begun).exists()
 
 

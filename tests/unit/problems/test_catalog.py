@@ -64,10 +64,8 @@ def test_message_contains_the_quoted_command():
 
 def test_remedy_names_the_replica_unless_it_is_the_local_one():
     remedy = Remedy(("cmkms", "doctor"), "b", "stop it")
-    assert (remedy.render("a"), remedy.render("b")) == (
-        "stop it, then run `cmkms doctor` on b",
-        "stop it, then run `cmkms doctor`",
-    )
+    assert remedy.render("a") == "stop it, then run `cmkms doctor` on b"
+    assert remedy.render("b") == "stop it, then run `cmkms doctor`"
 
 
 def test_problem_without_a_command_inherits_that_of_its_cause():

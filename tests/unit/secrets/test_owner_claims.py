@@ -86,8 +86,6 @@ def test_subject_identifies_an_owner_only_at_google(issuer, counts):
 def test_file_without_owner_claims_has_the_digests_that_older_servers_report(tmp_path):
     (tmp_path / "kms.toml").write_text(JWT)
     service = read_service(tmp_path / "kms.toml", 1)
-    assert (service.digest, service.settings["[jwt]"], service.settings["recovery"]) == (
-        "fe6c46ebb4e58c05",
-        "55d707a153ec7fc5098444257a62ef34",
-        "12ae32cb1ec02d01eda3581b127c1fee",
-    )
+    assert service.digest == "fe6c46ebb4e58c05"
+    assert service.settings["[jwt]"] == "55d707a153ec7fc5098444257a62ef34"
+    assert service.settings["recovery"] == "12ae32cb1ec02d01eda3581b127c1fee"

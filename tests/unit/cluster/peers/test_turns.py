@@ -93,7 +93,7 @@ def slow_down(replica, seconds):
 
 
 async def test_backlog_is_handled_before_disconnection():
-    listener, other = cluster()[::-1]
+    other, listener = cluster()
     messages = [*(Shares(CHAIN, bytes([number])) for number in range(50)), Goodbye()]
     async with running(listener):
         slow_down(listener, MAX_BALANCE_SECONDS)
@@ -106,7 +106,7 @@ async def test_backlog_is_handled_before_disconnection():
 
 
 async def test_backlog_is_bounded():
-    listener, other = cluster()[::-1]
+    other, listener = cluster()
     megabyte = with_length(encode(Shares(CHAIN, b"x"))) * (1 << 16)
     async with running(listener):
         slow_down(listener, MAX_BALANCE_SECONDS)

@@ -122,13 +122,11 @@ class TestPromiseStatement:
     def test_includes_watermark_and_last_vote(self):
         voted = LastVote(CHOICE, agrees("ab", CHOICE))
         (said,) = statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3)
-        assert (said.member_id, said.ballot, said.watermark, said.voted, said.is_replacement) == (
-            "a",
-            3,
-            AT,
-            CHOICE,
-            False,
-        )
+        assert said.member_id == "a"
+        assert said.ballot == 3
+        assert said.watermark == AT
+        assert said.voted == CHOICE
+        assert not said.is_replacement
 
     def test_vote_without_enough_agreements_is_rejected(self):
         for agreed in ("a", "ad", ""):

@@ -84,11 +84,9 @@ class TestStuckActivation:
     def test_guards_are_bound_to_different_activations(self):
         elsewhere = bound("node-1", roster_id=RosterId(1, bytes(32)))
         problem = stuck(step(bound("node-0"), elsewhere, unbound("node-2")))
-        assert (problem.code, problem.cause.member, problem.cause.theirs) == (
-            "activation-failed",
-            "node-1",
-            RosterId(1, bytes(32)),
-        )
+        assert problem.code == "activation-failed"
+        assert problem.cause.member == "node-1"
+        assert problem.cause.theirs == RosterId(1, bytes(32))
 
     def test_guards_are_bound_to_different_initial_watermarks(self):
         problem = stuck(step(bound("node-0"), bound("node-1", hrs(50, 0, 3), precommit(50)), bound("node-2")))
