@@ -21,19 +21,16 @@ from release.proof import COVERAGE, ROOT, digest, is_current
 
 
 class Campaign(NamedTuple):
-    """A published result, and the command that writes it.
-
-    Attributes:
-        result: The result's path in the repository.
-        arguments: What to run with `.venv/bin/python`, where `{}` stands for that path.
-        is_timed: Whether other load would distort the result, so that the campaign must run alone.
-        programs: The programs that the campaign expects `tests.support.binaries` to have built.
-    """
+    """A published result, and the command that writes it."""
 
     result: str
+    """The result's path in the repository."""
     arguments: str
+    """What to run with `.venv/bin/python`, where `{}` stands for that path."""
     is_timed: bool = False
+    """Whether other load would distort the result, so that the campaign must run alone."""
     programs: tuple[str, ...] = ()
+    """The programs that the campaign expects `tests.support.binaries` to have built."""
 
     @property
     def name(self) -> str:

@@ -109,8 +109,7 @@ class SignEvent(Struct, frozen=True):
     """The node's address."""
     result: SignResult
     reason: str = ""
-    """A short, fixed label for a refusal (conflict, regression, sealed, held and so on) or for a signed extension, or
-    empty."""
+    """A `RejectedBecause` for a refusal, a label for a signed extension, or empty."""
     detail: str = ""
     """A human-readable explanation for the log."""
     seconds: float = 0.0
@@ -128,11 +127,9 @@ class SignEvent(Struct, frozen=True):
     @property
     def label(self) -> str:
         """The reason, or `proposal` for a conflicting proposal, since each of a validator's nodes builds its own."""
-        return (
-            SignKind.PROPOSAL
-            if self.kind == SignKind.PROPOSAL and self.reason in {RejectedBecause.CONFLICT, RejectedBecause.OTHER_NODE}
-            else self.reason
-        )
+        if self.kind == SignKind.PROPOSAL and self.reason in {RejectedBecause.CONFLICT, RejectedBecause.OTHER_NODE}:
+            return self.kind
+        return self.reason
 
     @property
     def is_routine_refusal(self) -> bool:

@@ -12,7 +12,7 @@ import tomllib
 from cmkms.config.settings import CHAIN_SETTINGS  # The pod may run the previous release, so use nothing newer.
 
 _NOT_INHERITED = ("chain_id", "state", "sign_without_proof")
-"""As in `cmkms chain add`, this includes `sign_without_proof`, because the new chain may have stake at risk."""
+"""As in `cmkms chain add`, `sign_without_proof` is left out, because the new chain may have stake at risk."""
 
 
 def fork_table(config: str, old: str, new: str) -> str:

@@ -194,11 +194,12 @@ def _key_option(region_option: str, key_id: str, message: str) -> str:
     An alias is replaced by the key's ARN if AWS's error `message` has it, and otherwise by a shell command that looks
     it up.
     """
-    if "alias/" in key_id:
-        lookup = f"aws kms describe-key {region_option} --key-id {key_id} --query KeyMetadata.Arn --output text"
-        arn_match = _KEY_ARN.search(message)
-        key_id = arn_match[0] if arn_match else f'"$({lookup})"'
-    return f"{region_option} --key-id {key_id}"
+    if "alias/" not in key_id:
+        return f"{region_option} --key-id {key_id}"
+    if arn := _KEY_ARN.search(message):
+        return f"{region_option} --key-id {arn[0]}"
+    lookup = f"aws kms describe-key {region_option} --key-id {key_id} --query KeyMetadata.Arn --output text"
+    return f'{region_option} --key-id "$({lookup})"'
 
 
 def _explain_response(  # noqa: C901 - one case for each error code
