@@ -4,7 +4,7 @@ from tests.sim.cluster.cluster import Cluster
 from tests.support.votes import BLOCK_B, precommit, prevote
 
 
-def signed_up_to(folder, height, size=3, threshold=0):
+def signed_up_to(folder, height, *, size=3, threshold=0):
     cluster = Cluster(folder, size, threshold=threshold).up()
     assert cluster.ask(precommit(height)).signed
     cluster.run(0.5)

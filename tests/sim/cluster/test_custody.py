@@ -159,7 +159,7 @@ class TestExport:
 class TestOfflineReplica:
     @pytest.fixture
     def cluster(self, tmp_path, size, threshold):
-        return signed_up_to(tmp_path, 10, size, threshold)
+        return signed_up_to(tmp_path, 10, size=size, threshold=threshold)
 
     @pytest.mark.parametrize("is_served", [False, True])
     def test_missed_reclaim_is_followed(self, cluster, is_served):
@@ -211,7 +211,7 @@ class TestOldReclaim:
 
     @pytest.fixture
     def cluster(self, tmp_path, size, threshold):
-        return signed_up_to(tmp_path, 10, size, threshold)
+        return signed_up_to(tmp_path, 10, size=size, threshold=threshold)
 
     @staticmethod
     def assert_stop_holds_until_reclaimed(cluster, holder):
@@ -262,7 +262,7 @@ class TestOldReclaim:
 
 class TestUnwitnessedReclaim:
     def test_two_old_reclaims_do_not_undo_the_export_of_the_other_three(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 5)
+        cluster = signed_up_to(tmp_path, 10, size=5)
         for name in ("node-3", "node-4"):
             transfer_offline(cluster, name, Holder.EXPORTED, Holder.OURS)
         assert export(cluster)
@@ -400,7 +400,7 @@ def test_both_keys_of_a_rotation_follow_a_missed_reclaim(tmp_path):
 class TestHighThreshold:
     @pytest.fixture
     def cluster(self, tmp_path, size, threshold):
-        return signed_up_to(tmp_path, 10, size, threshold)
+        return signed_up_to(tmp_path, 10, size=size, threshold=threshold)
 
     def test_each_reclaim_needs_two_replicas(self, cluster, size):
         for _ in range(2):
@@ -455,7 +455,7 @@ class TestLyingReplica:
         assert honest(cluster) == {Holder.OURS}
 
     def test_key_is_not_reclaimed_if_two_replicas_must_confirm(self, tmp_path, counter):
-        cluster = signed_up_to(tmp_path, 10, 3, 3)
+        cluster = signed_up_to(tmp_path, 10, size=3, threshold=3)
         export(cluster)
         lie(cluster, Custody(counter))
         assert honest(cluster) == {Holder.EXPORTED}
@@ -482,7 +482,7 @@ def test_false_reclaims_cost_at_most_one_height_while_the_node_stays_connected(c
 
 @LAYOUTS
 def test_silent_replica_does_not_hide_another_signer(tmp_path, size, threshold):
-    cluster = signed_up_to(tmp_path, 10, size, threshold)
+    cluster = signed_up_to(tmp_path, 10, size=size, threshold=threshold)
     cluster.stop(silent := cluster.others[0])
     others = [cluster.process(name) for name in cluster.hosts if name != silent]
     sign_bytes = hrs_and_sign_bytes(precommit(11))[1]
@@ -571,7 +571,7 @@ class TestWarningAfterTakeover:
 
     @pytest.fixture(params=[0, 2], ids=["whole key", "shares"])
     def reclaimed(self, tmp_path, request):
-        cluster = signed_up_to(tmp_path, 8, 3, request.param)
+        cluster = signed_up_to(tmp_path, 8, size=3, threshold=request.param)
         for height in (9, 10, 11):
             self.sign(cluster, height)
         assert self.commit(cluster, precommit(10, seconds=7), precommit(11, seconds=7)) == {11}

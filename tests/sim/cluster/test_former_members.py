@@ -52,7 +52,8 @@ def test_it_gets_nothing_from_the_guards_or_the_replicated_state(cluster, monkey
         key = process.open_key
         term = process.replica.leadership.term
         accept = Accept(1, term, CHAIN, key.files.key_hash, key.roster.id, vote_sign_bytes(CHAIN, prevote(103).vote))
-        for message in (accept, Peek(2, term, CHAIN), Cosign(3, 1, (), None, accept)):
+        cosign = Cosign(attempt=3, epoch=1, signatories=(), extension=None, about=accept)
+        for message in (accept, Peek(rpc=2, term=term, key_id=CHAIN), cosign):
             assert outsider.network.send(process.host.name, message)
     cluster.run(1)
     assert received

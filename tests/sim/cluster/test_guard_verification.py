@@ -25,20 +25,20 @@ class TestChainAdvanced:
     @SIZES
     @pytest.mark.parametrize("power", [True, False])
     def test_one_height_is_skipped(self, tmp_path, size, power):
-        cluster = signed_up_to(tmp_path, 10, size)
+        cluster = signed_up_to(tmp_path, 10, size=size)
         restart(cluster, power=power)
         assert are_signed(cluster, 31, 32, 33, block=NIL) == [False, True, True]
 
     @SIZES
     def test_request_for_impossible_height_skips_nothing(self, tmp_path, size):
-        cluster = signed_up_to(tmp_path, 10, size)
+        cluster = signed_up_to(tmp_path, 10, size=size)
         restart(cluster, power=False)
         assert are_signed(cluster, 2**62, 11, 12) == [False, True, True]
 
     @SIZES
     def test_no_height_is_skipped_while_node_stays_connected(self, tmp_path, size):
         """With `adaptive_sync`, CometBFT 0.39 and later may receive blocks outside of consensus."""
-        cluster = signed_up_to(tmp_path, 10, size)
+        cluster = signed_up_to(tmp_path, 10, size=size)
         assert all(are_signed(cluster, *range(12, 40, 2)))
 
     @pytest.mark.parametrize("dies", [0, 1])
@@ -73,7 +73,7 @@ class TestChainHalted:
     @pytest.mark.parametrize("seconds", [0, 600])
     def test_pending_vote_is_signed_after_restart(self, tmp_path, size, seconds):
         """The chain cannot advance without this key, as with a single validator or two of equal power."""
-        cluster = signed_up_to(tmp_path, 10, size)
+        cluster = signed_up_to(tmp_path, 10, size=size)
         cluster.cut_power(*cluster.hosts)
         cluster.run(seconds)
         cluster.start()
@@ -82,7 +82,7 @@ class TestChainHalted:
 
     @SIZES
     def test_operator_can_confirm_height_after_gap(self, tmp_path, size):
-        cluster = signed_up_to(tmp_path, 10, size)
+        cluster = signed_up_to(tmp_path, 10, size=size)
         restart(cluster)
         assert "height 31 is skipped" in cluster.ask(prevote(31)).answer.description
         cluster.run(0.5)
@@ -155,7 +155,7 @@ class TestConflictingSigner:
         process.run(lambda: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
 
     def test_one_foreign_signature_delays_votes_and_two_stop_signing(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 1)
+        cluster = signed_up_to(tmp_path, 10, size=1)
         cluster.hosts["node-0"].besieged = True
         self.in_block(cluster, 10)
         key = cluster.running[0].open_key
@@ -173,7 +173,7 @@ class TestConflictingSigner:
         assert are_signed(cluster, 14, 15) == [False, True]
 
     def test_restored_guard_recognizes_its_own_votes_on_chain(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 1)
+        cluster = signed_up_to(tmp_path, 10, size=1)
         image = cluster.image("node-0")
         assert all(cluster.ask(precommit(height)).signed for height in (11, 12))
         cluster.cut_power("node-0")
@@ -197,7 +197,7 @@ class TestFrequentPolls:
         process.run(lambda: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
 
     def test_conflicting_signer_is_detected_when_each_block_supersedes_the_last(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 1)
+        cluster = signed_up_to(tmp_path, 10, size=1)
         cluster.hosts["node-0"].besieged = True
         for height in range(11, 19):
             self.observe(cluster.running[0], height)
@@ -205,7 +205,7 @@ class TestFrequentPolls:
         assert cluster.running[0].open_key.on_chain.signed_elsewhere
 
     def test_last_replica_to_see_the_conflict_stops_too(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 3)
+        cluster = signed_up_to(tmp_path, 10, size=3)
         slowest, *others = cluster.running
         for process in cluster.running:
             process.host.besieged = True
@@ -217,7 +217,7 @@ class TestFrequentPolls:
         assert slowest.open_key.custody.own.holder is Holder.TAKEN
 
     def test_partitioned_replica_does_not_mistake_peers_for_conflicting_signer(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 3)
+        cluster = signed_up_to(tmp_path, 10, size=3)
         cut_off = cluster.process(cluster.others[0])
         cluster.isolate(cluster.others[0])
         self.observe(cut_off, 11)
@@ -235,7 +235,7 @@ class TestFrequentPolls:
         return cluster.process(observer)
 
     def test_report_that_predates_the_vote_is_not_mistaken_for_a_denial(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 3)
+        cluster = signed_up_to(tmp_path, 10, size=3)
         observer = self.hear_only_late_reports(cluster, 3.0)
         assert cluster.ask(prevote(11)).signed
         answer = cluster.ask(precommit(11)).answer
@@ -245,7 +245,7 @@ class TestFrequentPolls:
         assert not observer.open_key.on_chain.signed_elsewhere
 
     def test_late_denial_still_reveals_a_conflicting_signer(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10, 3)
+        cluster = signed_up_to(tmp_path, 10, size=3)
         observer = self.hear_only_late_reports(cluster, 3.0)
         observer.host.besieged = True
         self.observe(observer, 11)
@@ -254,7 +254,7 @@ class TestFrequentPolls:
 
 
 def test_commit_is_skipped_only_if_a_peer_found_the_clusters_own_precommit_in_it(tmp_path):
-    cluster = signed_up_to(tmp_path, 10, 3)
+    cluster = signed_up_to(tmp_path, 10, size=3)
     cluster.run(1)
     reader, peer = cluster.running[:2]
     for height, vote in ((10, precommit(10, block=BLOCK_B)), (11, precommit(11)), (11, precommit(10))):
@@ -281,13 +281,13 @@ class TestJail:
         ],
     )
     def test_jailed_status_persists_until_node_reports_otherwise(self, tmp_path, then, is_jailed):
-        on_chain = signed_up_to(tmp_path, 10, 1).running[0].open_key.on_chain
+        on_chain = signed_up_to(tmp_path, 10, size=1).running[0].open_key.on_chain
         on_chain.observe_node("node", self.JAILED, ())
         on_chain.observe_node("node", then, ())
         assert on_chain.newest_report.is_jailed is is_jailed
 
     def test_later_vote_clears_jailed_status_that_no_node_confirms(self, tmp_path):
-        on_chain = signed_up_to(tmp_path, 22, 1).running[0].open_key.on_chain
+        on_chain = signed_up_to(tmp_path, 22, size=1).running[0].open_key.on_chain
         on_chain.observe_node("node", self.JAILED, ())
         on_chain.observe_node("node", OnChain(trouble="no answer"), ())
         assert not on_chain.newest_report.is_jailed

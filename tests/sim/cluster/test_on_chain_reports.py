@@ -11,7 +11,7 @@ SILENT = OnChain(trouble="no answer")
 
 
 def after(tmp_path, voted, *reports):
-    on_chain = signed_up_to(tmp_path, voted, 1).running[0].open_key.on_chain
+    on_chain = signed_up_to(tmp_path, voted, size=1).running[0].open_key.on_chain
     for node, report in reports:
         on_chain.observe_node(node, report, ())
     return on_chain
@@ -52,7 +52,7 @@ def test_node_far_behind_our_votes_is_lagging_whatever_the_clock(tmp_path):
 
 
 def test_node_that_stands_still_while_we_vote_is_reported_until_it_moves(tmp_path):
-    cluster = signed_up_to(tmp_path, 10, 1)
+    cluster = signed_up_to(tmp_path, 10, size=1)
     key = cluster.running[0].open_key
 
     def poll(height):

@@ -78,7 +78,7 @@ def with_unfollowed_export(folder):
 
 
 def with_lost_node(folder):
-    cluster = signed_up_to(folder, 10, 1)
+    cluster = signed_up_to(folder, 10, size=1)
     cluster.sentries[0]._leave()
     return cluster
 

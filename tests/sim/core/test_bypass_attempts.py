@@ -231,8 +231,8 @@ def test_member_cannot_be_added_while_key_is_exported(start):
 def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     """The snapshot predates the last vote, and the sentry that would reveal the vote has not responded yet."""
     a, b, c = start("abc")
-    one = precommit(2, 0, 1)
-    other = precommit(2, 0, 2)
+    one = precommit(2, number=1)
+    other = precommit(2, number=2)
     a.judge.places |= dict.fromkeys((one, other), (2, 0, 3))
     roster = begin([a, b, c])
     home = a.files.home.path

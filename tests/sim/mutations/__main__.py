@@ -14,7 +14,7 @@ lazy from tests.support.provenance import record_result
 
 RESULT = "mutations.json"
 _OFFSET = 1000
-"""Keeps these searches off the seeds that the tests try."""
+"""Keeps the published searches off the seeds that the tests try."""
 
 _say = partial(print, flush=True)
 
@@ -38,17 +38,19 @@ def main(arguments=None):
     if given.seed is not None:
         _trace(names, given.seed)
         return 0
-    catches = _search([name for name in names if BUGS[name].rule] if given.table else names, given.jobs)
-    if given.table:
+    if not given.table:
+        catches = _search(names, given.jobs, offset=0)
+    else:
+        catches = _search([name for name in names if BUGS[name].rule], given.jobs, offset=_OFFSET)
         rows = [_row(name, catch) for name, catch in catches.items()]
         record_result(RESULT, {"detected": sum(catch is not None for catch in catches.values()), "bugs": rows})
     return int(None in catches.values())
 
 
-def _search(names, jobs):
+def _search(names, jobs, offset):
     catches = {}
     with ProcessPoolExecutor(jobs, mp_context=get_context("spawn")) as pool:
-        for name, catch in zip(names, pool.map(partial(hunt, offset=_OFFSET), names), strict=True):
+        for name, catch in zip(names, pool.map(partial(hunt, offset=offset), names), strict=True):
             catches[name] = catch
             _say(f"{name}: {catch.check}, with seed {catch.seed}" if catch else f"{name}: NOT DETECTED")
     return catches

@@ -199,7 +199,7 @@ class TestDealing:
 
     def test_plan_with_invalid_point_is_refused(self, tmp_path):
         sharing = SharingCluster(tmp_path, "abc").up().live["a"]
-        plan = plan_next(bytes(32), 0, sharing.current, 2, "abc", "abc", 2)
+        plan = plan_next(bytes(32), since=0, old=sharing.current, number=2, dealers="abc", members="abc", threshold=2)
         assert sharing.review(plan) is None
         *others, last = plan.dealers
         for key in invalid_points(ED25519, plan.group_key):

@@ -23,11 +23,11 @@ WITHOUT_SYNC = "--without-sync"
 LYING = ("--lying", "node-0")
 
 
-def run(scenario, replicas, cuts, seed=1, *more):
+def run(scenario, replicas, cuts, seed=1, options=()):
     """Run a campaign and return its counters, or skip the test if power failures cannot be simulated."""
     # Tie the campaign to this process, so that a hung test leaves nothing running.
     with_parent = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
-    words = ["--scenario", scenario, "--replicas", str(replicas), "--cuts", str(cuts), "--seed", str(seed), *more]
+    words = ["--scenario", scenario, "--replicas", str(replicas), "--cuts", str(cuts), "--seed", str(seed), *options]
     command = [*with_parent, sys.executable, "-m", "tests.process.faults.power", *words]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode == NOT_HERE:
@@ -84,11 +84,11 @@ def test_thousand_power_cuts_cause_no_violation():
 )
 def test_judge_detects_disk_that_does_not_sync(scenario, replicas, broken):
     """Such a guard skips the requested height, so the judge has to find the loss in the guard file itself."""
-    violations = run(scenario, replicas, 4, 1, *broken)["violations"]
+    violations = run(scenario, replicas, cuts=4, options=broken)["violations"]
     assert any("was released, the guards' files hold" in violation for violation in violations), violations
 
 
 def test_peers_detect_replica_whose_disk_ignores_flushes():
-    found = run("liar", 3, 1, 1, *LYING)
+    found = run("liar", replicas=3, cuts=1, options=LYING)
     # If only one of the other replicas is ready by then, the request is held for the third guard.
     assert (found["violations"], found["fuses_blown"], found["refused"] + found["held"]) == ([], 1, 1)
