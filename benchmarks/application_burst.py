@@ -93,8 +93,10 @@ class _Application:
     def has_secret(self) -> bool:
         """Return whether the responses decrypt to the expected secret."""
         oaep = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
-        joined = KeyAssembler(_APP, b"", lambda sealed: self.key.decrypt(sealed, oaep)).join(self.answers, _NEEDED)
-        return joined is not None and decrypt(_APP, joined.key, from_base64(joined.encrypted_env)) == _SECRET
+        recovered = KeyAssembler(_APP, b"", lambda sealed: self.key.decrypt(sealed, oaep)).recover(
+            self.answers, _NEEDED
+        )
+        return recovered is not None and decrypt(_APP, recovered.key, from_base64(recovered.encrypted_env)) == _SECRET
 
 
 def _enough(answers: Mapping[str, Part]) -> Mapping[str, Part] | None:
