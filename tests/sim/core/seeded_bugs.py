@@ -19,6 +19,7 @@ from cmkms.core.share import GuardedShare
 from tests.sim.campaign import Outcome
 from tests.sim.core.search import live
 from tests.sim.mutations.bug import QUICK, RARE, SeededBug
+from tests.sim.mutations.patching import rewrite
 from tests.sim.mutations.simulations import Simulation
 
 BUGS = {}
@@ -125,7 +126,7 @@ def count_answers_about_other_votes(product):
 
 @mistake
 def count_every_answer(product):
-    product.setattr(key, "Accepted", object)
+    rewrite(product, key.Granted.has_quorum, "isinstance(answer.decision, Accepted)", "True")
 
 
 @mistake

@@ -4,11 +4,15 @@ In each scenario the chain is halted at a height that the key has signed, and th
 """
 
 import pytest
+from msgspec import to_builtins
 
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.status import GuardPhase
+from cmkms.replica.control.requests import Activate
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, give_up_guard, renew_guard
 from tests.sim.honest.snapshots import Validator
-from tests.support.votes import BLOCK_B
+from tests.support.votes import BLOCK_B, CHAIN
 
 RESTORED = "node-0"
 WITNESS = "node-1"
@@ -108,6 +112,21 @@ def test_replacing_a_guard_needs_no_sentry_if_the_others_have_lost_nothing(tmp_p
     cluster.kill(ABSENT)
 
     validator.sign_blocks(2)
+
+
+@pytest.mark.parametrize("may_be_restored", [False, True])
+def test_starting_point_leaves_a_doubt_only_if_the_host_may_have_been_restored(tmp_path, may_be_restored):
+    cluster = Validator(tmp_path, size=1).cluster
+    cluster.hosts["node-0"].never_signed = False
+    cluster.start()
+    process = cluster.process("node-0")
+    request = Activate(chain=CHAIN, initial=NEVER_SIGNED, members=["node-0"], may_be_restored=may_be_restored)
+
+    assert operate(process.replica, to_builtins(request))["ok"]
+    cluster.run(1)
+
+    assert cluster.activated
+    assert process.open_key.guard.verifier.trust.has_doubt == may_be_restored
 
 
 def test_guards_restored_to_before_they_bound_do_not_repeat_the_activation_as_new(tmp_path):
