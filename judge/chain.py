@@ -23,20 +23,17 @@ _ADDRESS_BYTES: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class ChainPlan:
-    """The parameters of a simulated chain. By default, the chain runs as fast as its signer allows.
-
-    Attributes:
-        heights: Number of heights to run, or None to run until stopped.
-        block_seconds: Minimum duration of a height.
-        late_round_every: If set to k, round 0 of every k-th height fails with nil votes.
-        extension_bytes: Size of the vote extension sent with each non-nil precommit.
-    """
+    """The parameters of a simulated chain. By default, the chain runs as fast as its signer allows."""
 
     first_height: int = 1
     heights: int | None = 10
+    """Number of heights to run, or None to run until stopped."""
     block_seconds: float = 0.0
+    """Minimum duration of a height."""
     late_round_every: int = 0
+    """If set to k, round 0 of every k-th height fails with nil votes."""
     extension_bytes: int = 32
+    """Size of the vote extension sent with each non-nil precommit."""
     seed: int = 0
     validator_address: bytes = field(default=bytes(_ADDRESS_BYTES))
 

@@ -44,27 +44,23 @@ _FLAG_PAUSED: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Watermark:
-    """The contents of a guard record.
-
-    Attributes:
-        member: The ID of the replica that owns the file.
-        nonce: The guard file ID, which a copy of the file shares.
-        sequence: The number that each write increments.
-        sign_bytes: None if the guard is blocked at this HRS, in which case it accepts nothing at or below it, not even
-            a repeat.
-    """
+    """The contents of a guard record."""
 
     chain_id: str
     member: str
+    """The ID of the replica that owns the file."""
     key_hash: bytes
     nonce: bytes
+    """The guard file ID, which a copy of the file shares."""
     roster_number: int
     roster_hash: bytes
     sequence: int
+    """The number that each write increments."""
     height: int
     round: int
     step: int
     sign_bytes: bytes | None
+    """None if the guard is blocked at this HRS, in which case it accepts nothing at or below it, not even a repeat."""
     active: bool
     paused: bool
 

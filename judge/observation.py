@@ -9,28 +9,25 @@ __all__ = ["Observation"]
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """A sign request and its outcome. Times are in seconds on `clock`.
-
-    Attributes:
-        answered_at: When the reply arrived, or when the node gave up.
-        pub_key: The validator's known public key, which may differ from the one this signer reports.
-        request: The privval message as sent, without its length prefix.
-        reply: The reply in the same form, or None if there was none.
-        replica: Identifies the signer, as `key:` plus the identity key that authenticated the connection, or `pid:`
-            plus the ID of the process behind a Unix socket.
-        clock: The recorder's name for its `CLOCK_MONOTONIC`, or empty within a single process. Times on the same clock
-            are comparable across processes.
-    """
+    """A sign request and its outcome. Times are in seconds on `clock`."""
 
     node: str
     connection: int
     asked_at: float
     answered_at: float
+    """When the reply arrived, or when the node gave up."""
     pub_key: bytes
+    """The validator's known public key, which may differ from the one this signer reports."""
     request: bytes
+    """The privval message as sent, without its length prefix."""
     reply: bytes | None
+    """The reply in the same form, or None if there was none."""
     replica: str = ""
+    """Identifies the signer, as `key:` plus the identity key that authenticated the connection, or `pid:` plus the ID
+    of the process behind a Unix socket."""
     clock: str = field(default="", compare=False)
+    """The recorder's name for its `CLOCK_MONOTONIC`, or empty within a single process. Times on the same clock are
+    comparable across processes."""
 
     def fields(self) -> dict[str, object]:
         """Return the fields of a line in a recording, with bytes in hex. The clock is recorded separately."""

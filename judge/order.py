@@ -29,15 +29,12 @@ class _Mark:
 
 @dataclass(frozen=True, slots=True)
 class RegressionChanges:
-    """The effect of one more exchange on the set of regressions.
-
-    Attributes:
-        detected: Newly detected regressions, each with the higher HRS that preceded it.
-        withdrawn: Messages that are no longer considered regressions.
-    """
+    """The effect of one more exchange on the set of regressions."""
 
     detected: dict[IssuedSignature, HRS] = field(default_factory=dict)
+    """Newly detected regressions, each with the higher HRS that preceded it."""
     withdrawn: tuple[IssuedSignature, ...] = ()
+    """Messages that are no longer considered regressions."""
 
 
 class RegressionTracker:

@@ -55,21 +55,16 @@ def _service():
 
 
 class KmsEmulator:
-    """One AWS account's KMS.
-
-    Attributes:
-        allowed: The operations that the access key may call, or None for all of them.
-        fault: Given an operation and its arguments, returns an error code to respond with, "reset" to close the
-            connection instead, or None.
-        calls: The number of requests for each operation.
-    """
+    """One AWS account's KMS."""
 
     def __init__(self):
         self.account = str(next(_ACCOUNTS))
         self.access_key_id = ACCESS_KEY_ID
         self.allowed = None
+        """The operations that the access key may call, or None for all of them."""
         self.recover()
         self.calls = Counter()
+        """The number of requests for each operation."""
         self._servers = []
         self.listen()
 
@@ -102,6 +97,7 @@ class KmsEmulator:
 
     def recover(self):
         self.fault = lambda _operation, _arguments: None
+        """Returns an error code to respond with, "reset" to close the connection instead, or None."""
 
     def do(self, operation, **arguments):
         """Call an operation as the account's administrator, and return its response."""

@@ -46,27 +46,24 @@ class Consensus:
 
 @dataclass(frozen=True, kw_only=True)
 class NodeState:
-    """What a node reports at one moment. A call fails if its part is None.
-
-    Attributes:
-        height: The latest block.
-        node_info: More fields for that part of the status, such as `id`.
-        sync_info: Likewise, such as `catching_up`.
-        own_address: The address of the node's validator key, if it reports one.
-        powers_at: Returns the voting power of each validator at a height.
-        commit_at: Returns the commit at a height, which needs only its `signatures`.
-        store: The application's data. Without it, the application knows no query.
-    """
+    """What a node reports at one moment. A call fails if its part is None."""
 
     chain_id: str = "c-1"
     height: int = 100
+    """The latest block."""
     node_info: Mapping[str, object] = field(default_factory=dict)
+    """More fields for that part of the status, such as `id`."""
     sync_info: Mapping[str, object] = field(default_factory=dict)
+    """Likewise, such as `catching_up`."""
     own_address: str = ""
+    """The address of the node's validator key, if it reports one."""
     powers_at: Callable[[int], Mapping[str, int] | None] = lambda _height: None
+    """Returns the voting power of each validator at a height."""
     commit_at: Callable[[int], Mapping[str, object] | None] = lambda _height: None
+    """Returns the commit at a height, which needs only its `signatures`."""
     consensus: Consensus | None = None
     store: Mapping[str, bytes] | None = None
+    """The application's data. Without it, the application knows no query."""
 
     def respond(self, target):
         """Return the HTTP status and the body for a request's path and query."""

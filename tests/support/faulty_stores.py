@@ -66,23 +66,20 @@ class Gate:
 
 @dataclass
 class FaultyStore:
-    """A store's location and settings.
-
-    Attributes:
-        expire: Invalidates every credential or session that the store has issued.
-        sessions: Counts the sessions that the store holds for its clients.
-        sockets: The open TCP connections to the store.
-        credential: The setting that holds the secret, if wrong ones lock the account.
-        probe_marker: Text that occurs in a request to sign the probe, but in no request that loads a key.
-    """
+    """A store's location and settings."""
 
     reference: str = ""
     tables: dict = field(default_factory=dict)
     expire: object = None
+    """Invalidates every credential or session that the store has issued."""
     sessions: object = int
+    """Counts the sessions that the store holds for its clients."""
     sockets: set = field(default_factory=set)
+    """The open TCP connections to the store."""
     credential: str = ""
+    """The setting that holds the secret, if wrong ones lock the account."""
     probe_marker: str = ""
+    """Text that occurs in a request to sign the probe, but in no request that loads a key."""
     requests: Gate = field(default_factory=Gate)
     logins: Gate = field(default_factory=Gate)
 

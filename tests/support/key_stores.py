@@ -172,13 +172,6 @@ class InfisicalStandIn:
     """A mock Infisical server with one project.
 
     Like the real service, it trims values and expands references in them unless a request disables that.
-
-    Attributes:
-        may: The client's permissions. Values are hidden without "value".
-        approvals: Whether every change requires approval.
-        capitals: Whether secret names must be uppercase.
-        trouble: Faults for the next requests: "reset", "cut", "early", "busy", "broken", "long" or "page" (HTML instead
-            of JSON).
     """
 
     PROJECT = "project-1"
@@ -188,8 +181,13 @@ class InfisicalStandIn:
         self.folders = {("prod", "/"), ("prod", "/mpc")}
         self.secrets = {}
         self.may = {"read", "value", "create"}
-        self.approvals = self.capitals = False
+        """The client's permissions. Values are hidden without "value"."""
+        self.approvals = False
+        """Whether every change requires approval."""
+        self.capitals = False
+        """Whether secret names must be uppercase."""
         self.trouble = []
+        """Faults for the next requests: "reset", "cut", "early", "busy", "broken", "long" or "page" (HTML)."""
         self.asked = []
         self.tokens = {}
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())

@@ -22,15 +22,12 @@ _BLOCK_SECONDS = 0.1
 
 
 class VotingNode:
-    """A node with a remote signer. It adds a block after each precommit, whether that is signed or refused.
-
-    Attributes:
-        signed: The heights at which the signer has signed a precommit.
-    """
+    """A node with a remote signer. It adds a block after each precommit, whether that is signed or refused."""
 
     def __init__(self, chain, run):
         self.address = f"tcp://127.0.0.1:{free_port()}"
         self.signed = []
+        """The heights at which the signer has signed a precommit."""
         self._chain = chain
         self._run = run
         self._node = None

@@ -19,14 +19,7 @@ START = 1_800_000_000
 
 
 class SharingCluster:
-    """Replicas that run only `Sharing`. All randomness comes from `seed`.
-
-    Attributes:
-        homes: Each replica's home, by replica ID.
-        lists: Per-replica peer lists, which default to all members.
-        identities: Overrides for the identity key that a replica connects with.
-        typed: Overrides for the identity key that starting replicas have for a peer in their lists.
-    """
+    """Replicas that run only `Sharing`. All randomness comes from `seed`."""
 
     chain = CHAIN
 
@@ -34,13 +27,17 @@ class SharingCluster:
         configure_logging("none", "json")
         self.random = random.Random(seed)
         self.homes = {name: Home(folder / name) for name in ids}
+        """Each replica's home, by replica ID."""
         self.members = tuple(ids)
         self.renew = renew
         self.now = 0.0
         self.guards = ()
         self.lists = {}
+        """Per-replica peer lists, which default to all members."""
         self.identities = {}
+        """Overrides for the identity key that a replica connects with."""
         self.typed = {}
+        """Overrides for the identity key that starting replicas have for a peer in their lists."""
         self.live = {}
         self.keys_learnt = defaultdict(list)
         self.self_activated = set()

@@ -9,9 +9,6 @@ import yaml
 
 from tests.deploy.ansible.site import ANSIBLE, Site
 
-PROGRAMS = ()
-"""These tests need no node binary."""
-
 
 def test_install_guide_shows_the_example_inventory():
     [shown] = re.findall(r"(?s)```yaml\n(.*?)```", (ANSIBLE / "README.md").read_text())

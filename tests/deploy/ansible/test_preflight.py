@@ -9,8 +9,6 @@ from tests.deploy.ansible.site import REPLICAS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(800)]
 
-PROGRAMS = ()
-"""These tests need no node binary."""
 
 EITHER_MODE = pytest.mark.parametrize("mode", [(), ("--check",)], ids=["run", "check"])
 

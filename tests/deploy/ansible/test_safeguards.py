@@ -13,8 +13,6 @@ from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(800)]
 
-PROGRAMS = ()
-"""These tests need no node binary."""
 
 KEY_FILE = (SIGNERS / "priv_validator_key.json").read_text()
 SECRET = json.loads(KEY_FILE)["priv_key"]["value"]

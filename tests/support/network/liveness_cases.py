@@ -24,23 +24,20 @@ async def _nothing(drill, victim):
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A fault that `harm` injects and `undo` reverts after `seconds`.
-
-    Attributes:
-        leader: Whether the victim is the leader.
-        at_node: Whether the victim is the replica that serves the node.
-        final: Whether the cluster is unusable afterward.
-        disk_bytes: The size of each home's disk, or 0 for no limit.
-    """
+    """A fault that `harm` injects and `undo` reverts after `seconds`."""
 
     name: str
     harm: Callable
     undo: Callable = _nothing
     leader: bool = True
+    """Whether the victim is the leader."""
     at_node: bool = False
+    """Whether the victim is the replica that serves the node."""
     seconds: float = _SHORT
     final: bool = False
+    """Whether the cluster is unusable afterward."""
     disk_bytes: int = 0
+    """The size of each home's disk, or 0 for no limit."""
 
 
 async def _kill(drill, victim):

@@ -91,12 +91,7 @@ class Mount(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Spec:
-    """What to run in a container, and how to confine it.
-
-    Attributes:
-        memory_mib: A limit that the main process's peak usage is checked against when the container is stopped.
-        restarts: Whether the command is restarted whenever it exits.
-    """
+    """What to run in a container, and how to confine it."""
 
     image: Stage
     command: Sequence[str]
@@ -108,7 +103,9 @@ class Spec:
     read_only: bool
     no_new_privileges: bool
     memory_mib: int | None
+    """A limit that the main process's peak usage is checked against when the container is stopped."""
     restarts: bool
+    """Whether the command is restarted whenever it exits."""
     grace_seconds: int
     group: int | None = None
     environment: Mapping[str, str] = field(default_factory=dict)

@@ -27,17 +27,14 @@ class Stored(dict):
 
 
 class PickyDevice:
-    """A fake PKCS#11 module, token and session in one, which requires the curve by name.
-
-    Attributes:
-        header: The prefix of its encoded public keys.
-        makes_both: Whether it derives the public key object itself and refuses to import one.
-    """
+    """A fake PKCS#11 module, token and session in one, which requires the curve by name."""
 
     def __init__(self):
         self.objects = []
         self.header = b""
+        """The prefix of its encoded public keys."""
         self.makes_both = True
+        """Whether it derives the public key object itself and refuses to import one."""
         self.slot = SimpleNamespace(flags=SlotFlag.TOKEN_PRESENT)
 
     def get_token(self, **_):
