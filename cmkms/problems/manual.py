@@ -171,8 +171,7 @@ def _score(entry: Entry, text: str) -> int:
     """Score how well an entry matches `text`, returning 0 if it does not match at all."""
     if text.lower() in entry.symptoms.lower():
         return len(text)
-    kinds = [kind for kind in problem_types() if kind.code == entry.code]
-    messages = [outline(template) for kind in kinds for template in (kind.template(), kind.message)]
+    messages = _messages_with(entry.code)
     distinctive = [message for message in messages if len(message) >= _MIN_PATTERN_LETTERS or message == text]
     if matching := [quote for quote in entry.quotes + distinctive if _quotes(text, quote)]:
         return max(map(len, matching))
@@ -184,6 +183,13 @@ def _score(entry: Entry, text: str) -> int:
     if _has_all_words(text, [entry.symptoms, entry.explanation, entry.remedy, *messages]):
         return 1
     return 0
+
+
+@cache
+def _messages_with(code: str) -> list[str]:
+    """Return the outline of every message that has this code."""
+    kinds = (kind for kind in problem_types() if kind.code == code)
+    return [outline(template) for kind in kinds for template in (kind.template(), kind.message)]
 
 
 def _has_all_words(query: str, columns: list[str]) -> bool:
