@@ -64,12 +64,6 @@ class StartingPoint(Struct, frozen=True):
     initial: InitialWatermark
     warnings: dict[StartWarning, str]
 
-    @property
-    def is_from_state_file(self) -> bool:
-        """Whether the watermark is a previous signer's last vote, as opposed to a whole height or no vote at all."""
-        hrs = self.initial.hrs
-        return hrs.height > 0 and hrs.step is not Step.NONE and hrs.round != MAX_ROUND
-
 
 def find(history: KeyHistory, source: Sequence[str], above: HRS | None, *, never_signed: bool = False) -> StartingPoint:
     """Determine the starting point from the options of `cmkms cluster activate`.

@@ -5,7 +5,6 @@ from contextlib import nullcontext
 from cmkms.cli.commands.cluster import cutover, resume
 from cmkms.cli.commands.cluster.cutover import Cutover
 from cmkms.cli.migration import local_tmkms
-from cmkms.cli.migration.hand_back import HandBack
 from cmkms.cli.migration.local_node import LocalNode
 from cmkms.core.guard import proof_rule
 from cmkms.replica.key import deferral
@@ -69,10 +68,6 @@ def _reclaim_during_export(product):
 
 def _leave_key_at_reclaim(product):
     product.setattr(resume, "take_key_back", lambda *_: None)
-
-
-def _return_key_to_early_starter(product):
-    product.setattr(HandBack, "_require_no_stale_process", lambda _back: None)
 
 
 _RUNNING = "key taken from a running signer"
