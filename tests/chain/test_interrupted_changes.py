@@ -45,7 +45,8 @@ def test_interrupted_change_completes_and_chain_advances(make_chain, figure):
         victim = cluster.others(driver)[0]
         lose_and_restart(cluster, victim)
         with ThreadPoolExecutor() as pool:
-            asked = pool.submit(change, cluster, driver)
+            # The command waits for its replica to return. If that took a minute, the guard would need proof again.
+            asked = pool.submit(change, cluster, driver, "--timeout", "5")
             time.sleep(rng.uniform(0.5, 2.0))
             cluster.kill(driver)
             asked.exception()

@@ -3,8 +3,12 @@
 from functools import partial
 from random import Random
 
+from msgspec import to_builtins
+
+from cmkms.replica.control.requests import OpenHeight
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.honest.chain import TROUBLES, Chain, ChainRpc
 from tests.support.votes import BLOCK_A, BLOCK_B, CHAIN, NIL, precommit, prevote
 
@@ -51,6 +55,10 @@ class Life:
         self.chain.trouble = ""
         self._start()
         self.cluster.run(3)
+        if self.chain.needs_key and self.chain.rpc == "own":
+            # After a reboot, no new block can come and no sentry can vouch for the guards, so an operator has to.
+            self.ask(prevote(self.chain.height, self.round, BLOCK_A))
+            operate(self.cluster.running[0].replica, to_builtins(OpenHeight(chain=CHAIN, height=self.chain.height)))
         missed = 0
         while not self.block():
             missed += 1
