@@ -20,12 +20,11 @@ FROM_SOURCE := --no-binary pysyncobj --no-build-isolation --use-pep517
 RUNTIME := $(VENV)/.cmkms-runtime
 DEV := $(VENV)/.cmkms-dev
 PYTEST := $(BIN)/python -m pytest $(PYTEST_ARGS)
-# The tests spend much of their time waiting, so run more workers than there are cores. `make test JOBS=0` runs them
-# serially in one process.
+# The tests spend about half of their time waiting, so run two workers per core. `make test JOBS=0` runs them serially in
+# one process.
 JOBS ?= $(shell expr 2 \* $$(nproc))
-MOST_JOBS := 4
 # Keep the tree's order, in which the quick files come last, so that no worker is left with a long file at the end.
-AT_ONCE = -n $(JOBS) --maxprocesses $(MOST_JOBS) --dist loadfile --no-loadscope-reorder
+AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
 FAULT_SUITES := tests/process/drills/released tests/process/faults tests/process/matrix tests/sim
 # The other suites' slowest files run with those, which keeps `make test` well within its three minutes. They are found by
@@ -71,9 +70,7 @@ lint: $(DEV) ## checks the style, types, imports, core size, generated code and 
 	cd configs/ansible && PATH="$(abspath $(BIN)):$$PATH" && check ansible-lint --offline -qq --strict; \
 	exit $$status
 
-# These tests wait less, so a fourth worker would mostly repeat the others' imports.
 .PHONY: test
-test: MOST_JOBS := 3
 test: $(DEV) ## runs the unit and acceptance tests (under 3 minutes on two cores)
 	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(HEAVY_FILES) tests/deploy/packaging)
 
