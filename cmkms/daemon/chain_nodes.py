@@ -85,7 +85,7 @@ class _RequestRecorder:
         """Log and count a request. If it was not signed, add whatever this replica knows about the cause."""
         if event.result == SignResult.REFUSED:
             self.refusals[event.label] += 1
-            is_blocked = event.reason == RejectedBecause.BLOCKED.value
+            is_blocked = event.reason == RejectedBecause.BLOCKED
             sentry_problem = all_of(rpc_problems(self._key)) if is_blocked else None
             if sentry_problem:
                 event = replace(event, detail=f"{event.detail}. Failing sentry: {sentry_problem}")

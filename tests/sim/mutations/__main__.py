@@ -38,12 +38,12 @@ def main(arguments=None):
     if given.seed is not None:
         _trace(names, given.seed)
         return 0
-    if not given.table:
-        catches = _search(names, given.jobs, offset=0)
-    else:
+    if given.table:
         catches = _search([name for name in names if BUGS[name].rule], given.jobs, offset=_OFFSET)
         rows = [_row(name, catch) for name, catch in catches.items()]
         record_result(RESULT, {"detected": sum(catch is not None for catch in catches.values()), "bugs": rows})
+    else:
+        catches = _search(names, given.jobs, offset=0)
     return int(None in catches.values())
 
 

@@ -175,7 +175,11 @@ class _KeyChange:
         return self._approved_plan is not None and self._approved_plan.lowers_to is not None
 
     def advance(self) -> _ChangeResult | _Waiting:
-        """Approve the change if necessary, and check its progress. Raises WaitAbortedError if it keeps losing."""
+        """Approve the change if necessary, and check its progress.
+
+        Raises:
+            WaitAbortedError: If the members chose a different roster, and no retry is left.
+        """
         if self._approved_plan is None:
             try:
                 self._approved_plan = self._approve()

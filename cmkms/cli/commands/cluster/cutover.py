@@ -114,7 +114,7 @@ class Cutover:
             activation = self._deadline.wait_for(self._retire_old_signer, _RESUME)
         except BaseException:
             if self._watch.signer.kind is SignerKind.TMKMS:
-                stop_dialing(self._home, self._chain.id)  # Leave the node to tmkms, which still has its key.
+                stop_dialing(self._home, self._chain.id)  # Leave the node to tmkms.
             raise
         signer = self._watch.signer
         typer.echo(printable(f"The old key is now {signer.key_aside}, so {signer.name} cannot sign with it."))
@@ -136,7 +136,8 @@ class Cutover:
         snapshot = latest_snapshot(self._chain.rpc, self._chain.id)
         file, last = self._last_state()
         watch.require_rest(has_later_block=snapshot.latest_block > last.height)
-        may_be_restored = file.stat().st_mtime < boot_time()  # This may be a snapshot of a cutover that has finished.
+        # A state from before the boot may come from a backup, and the cutover may have finished since.
+        may_be_restored = file.stat().st_mtime < boot_time()
         initial = self._initial_watermark(snapshot, file, last)
 
         # Step 3: take the key, unless the old signer has signed again during the queries and prompts.
