@@ -35,6 +35,7 @@ async def relay(unborn, node):
         await accepted_by(node, relay)
         await signed(node, vote(1))
         await eventually(lambda: relay.ready() and len(relay.connected()) == 3, relay.logs, READY)
+        await all_have_logged_their_connection(unborn)
         yield relay
 
 
@@ -44,9 +45,13 @@ def connections(cluster):
     return sum(event["event"] == "validator connected" for log in logs for event in log)
 
 
+async def all_have_logged_their_connection(cluster):
+    """The relay lists a replica after the handshake, but the replica logs the connection only at the first ping."""
+    await eventually(lambda: connections(cluster) == 3, cluster.logs, READY)
+
+
 @pytest.mark.parametrize("transport", ["unix", pytest.param("tcp", marks=pytest.mark.slow)])
 async def test_handover_under_load_closes_no_connection(unborn, node, relay):
-    before = (node.endpoint.accepted, connections(unborn))
     heights = count(2)
     for _ in range(2):
         await asyncio.to_thread(relay.start_standby, READY)
@@ -57,7 +62,7 @@ async def test_handover_under_load_closes_no_connection(unborn, node, relay):
     await node.sign_vote(vote(next(heights)))
     await asyncio.to_thread(relay.wait_ready, READY)
     assert len(relay.connected()) == 3
-    assert (node.endpoint.accepted, connections(unborn)) == before == (1, 3)
+    assert (node.endpoint.accepted, connections(unborn)) == (1, 3)
 
     await node.stop()
     await eventually(
@@ -123,11 +128,11 @@ async def test_relay_hands_over_to_and_from_the_previous_release(unborn, node):
         await accepted_by(node, relay)
         await signed(node, vote(next(heights)))
         await eventually(lambda: len(relay.connected()) == 3, relay.logs, READY)
-        before = connections(unborn)
+        await all_have_logged_their_connection(unborn)
         for relay.program in (NOW, earlier, NOW):
             await asyncio.to_thread(relay.hand_over, READY)
             await signed(node, vote(next(heights)))
-        assert (node.endpoint.accepted, connections(unborn)) == (1, before)
+        assert (node.endpoint.accepted, connections(unborn)) == (1, 3)
 
         await asyncio.to_thread(relay.admit, {"node-2": unborn.homes["node-2"]})
         await eventually(lambda: relay.ready() and relay.connected() == ["node-2"], relay.logs, READY)
