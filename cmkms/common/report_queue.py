@@ -5,7 +5,7 @@ receives a report that is older than their request.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Hashable
 from weakref import WeakValueDictionary
 
 from cmkms.common.pacer import Pacer
@@ -26,15 +26,13 @@ class ReportQueue[Report]:
         self._turn = asyncio.Lock()
         self._unstarted = WeakValueDictionary[Hashable, _Order[Report]]()
 
-    async def build(
-        self, name: Hashable, steps: Steps[Report], has_left: Callable[[], Awaitable[bool]]
-    ) -> Report | None:
-        """Wait for our turn and return the report called `name`, or None if the client `has_left` by then."""
+    async def build(self, name: Hashable, steps: Steps[Report]) -> Report:
+        """Wait for our turn and return the report called `name`. A result of None is not shared with other clients."""
         order = self._unstarted.setdefault(name, _Order())
         await self._turn.acquire()
         pacer = Pacer()
         try:
-            if order.report is None and not await has_left():
+            if order.report is None:
                 self._unstarted.pop(name, None)
                 order.report = await pacer.run(steps)
             return order.report

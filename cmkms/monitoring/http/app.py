@@ -3,7 +3,6 @@
 All routes are read-only, and no response contains a secret.
 """
 
-import asyncio
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -17,6 +16,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from cmkms.common.report_queue import ReportQueue
 from cmkms.common.steps import Steps, as_steps
 from cmkms.config.model import HostPort
+from cmkms.monitoring.http.server import while_connected
 
 REST_RATIO: Final = 4.0
 """Pause after each response, as a multiple of the time it took to render.
@@ -41,8 +41,8 @@ def serve_pages[App: Starlette](app: App, address: HostPort, pages: Mapping[str,
     async def page(path: str, request: Request) -> Response:
         _check_host(address, request)
         name = (path, request.scope["query_string"])
-        response = await queue.build(name, _render(pages[path], request), partial(_has_disconnected, request))
-        return response or Response()
+        with while_connected(request.scope):
+            return await queue.build(name, _render(pages[path], request))
 
     async def refuse(_request: Request, error: Any) -> Response:
         return JSONResponse({"error": error.detail}, error.status_code, error.headers)
@@ -54,16 +54,6 @@ def serve_pages[App: Starlette](app: App, address: HostPort, pages: Mapping[str,
         app.add_route(path, partial(page, path), name=path)
     app.add_exception_handler(HTTPException, refuse)
     return app
-
-
-async def _has_disconnected(request: Request) -> bool:
-    """Do what `Request.is_disconnected` does, but without importing anyio's backend on the event loop."""
-    try:
-        async with asyncio.timeout(0):
-            message = await request.receive()
-    except TimeoutError:
-        return False
-    return bool(message["type"] == "http.disconnect")
 
 
 def _render(handler: Handler, request: Request) -> Steps[Response]:

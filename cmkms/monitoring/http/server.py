@@ -12,6 +12,8 @@ import asyncio
 import logging
 import socket
 import time
+from collections.abc import Generator
+from contextlib import contextmanager
 from email.utils import formatdate
 from typing import Final, cast
 
@@ -43,6 +45,22 @@ _BACKLOG: Final = 2048
 """The kernel's listen backlog. A key server sees bursts of a thousand clients."""
 
 _HEADERS: Final = ((b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff"), (b"connection", b"close"))
+
+
+@contextmanager
+def while_connected(scope: Scope) -> Generator[None]:
+    """Enclose a wait, so that the request is canceled if its connection closes first.
+
+    Only connections are limited in number. Without this, a queue would fill with the requests of departed clients.
+    """
+    connection: _Connection = scope["state"]["connection"]
+    if connection.lost.done():
+        raise asyncio.CancelledError
+    connection.waiting_request = asyncio.current_task()
+    try:
+        yield
+    finally:
+        connection.waiting_request = None
 
 
 class HttpServer:
@@ -105,7 +123,7 @@ class HttpServer:
         try:
             await self._app(scope, receive, respond)
         except asyncio.CancelledError:
-            # The event loop cancels a request that outlasts `stop`, and uvicorn would log that as a crash.
+            # A request is canceled by `while_connected` or if it outlasts `stop`. uvicorn would log that as a crash.
             if not connection.lost.done():
                 raise
 
@@ -148,6 +166,7 @@ class _Connection(asyncio.Protocol):
         self._http = http
         self._connections = connections
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.waiting_request: asyncio.Task[object] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -158,6 +177,10 @@ class _Connection(asyncio.Protocol):
         self._connections.discard(self)
         self.lost.set_result(None)
         self._http.connection_lost(exc)
+        if self.waiting_request is not None:
+            self.waiting_request.cancel()
+        # The protocol's state refers to this object. In a cycle, its buffers would wait for a full garbage collection.
+        del self._http
 
     def data_received(self, data: bytes) -> None:
         self._http.data_received(data)

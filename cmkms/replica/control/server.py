@@ -12,7 +12,6 @@ import select
 import socket
 import struct
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -74,7 +73,7 @@ class ControlServer:
         self._report = report
         self._server: asyncio.Server | None = None
         self._connection_count = 0
-        self._statuses = ReportQueue[bytes]()
+        self._statuses = ReportQueue[bytes | None]()
 
     async def start(self) -> None:
         """Start listening. We hold the home directory's lock, so any existing socket file is stale and is replaced.
@@ -130,7 +129,7 @@ class ControlServer:
             line = await reader.readline()
         steps = respond(line, self._handle, self._report)
         if line == _STATUS_REQUEST:
-            reply = await self._statuses.build(line, steps, partial(_has_left, writer))
+            reply = await self._statuses.build(line, _unless_left(writer, steps))
         else:
             reply = await paced(steps)
         if reply is not None and not writer.is_closing():
@@ -139,7 +138,14 @@ class ControlServer:
                 await writer.drain()
 
 
-async def _has_left(writer: asyncio.StreamWriter) -> bool:
+def _unless_left(writer: asyncio.StreamWriter, steps: Steps[bytes]) -> Steps[bytes | None]:
+    """Build a reply, or return None if its client has left by the time of the first step."""
+    if _has_left(writer):
+        return None
+    return (yield from steps)
+
+
+def _has_left(writer: asyncio.StreamWriter) -> bool:
     """Return True if a client has closed its socket. End-of-file may only mean that it has finished sending."""
     if writer.is_closing():
         return True

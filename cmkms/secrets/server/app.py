@@ -29,6 +29,7 @@ from cmkms.common.allowance import Allowance
 from cmkms.common.binary import inert
 from cmkms.config.shortening import shorten
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError
+from cmkms.monitoring.http.server import while_connected
 from cmkms.monitoring.http.template import load_template
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.repeat_filter import RepeatFilter
@@ -199,15 +200,19 @@ class _Routes:
 
         If they were interleaved, every request in a burst would take as long as the last one.
         """
-        if app_id in self._server.service.developers:
-            # Its developer may have published or revoked releases while this server was down.
-            await self._server.catch_up.ready.wait()
-        async with self._lock:
+        with while_connected(request.scope):
+            if app_id in self._server.service.developers:
+                # Its developer may have published or revoked releases while this server was down.
+                await self._server.catch_up.ready.wait()
+            await self._lock.acquire()
+        try:
             await asyncio.sleep(0)  # Let the event loop send the previous response.
             if time.monotonic() - request.state.since > _QUEUE_SECONDS:
                 self._overload.take(address="")  # This always raises `_BusyError`.
             with self._explaining_revocation(app_id):
                 yield
+        finally:
+            self._lock.release()
 
     @contextmanager
     def _explaining_revocation(self, app_id: str) -> Generator[None]:
