@@ -25,6 +25,7 @@ from starlette.types import ASGIApp
 
 from cmkms.common.binary import inert
 from cmkms.common.hardening import harden_process
+from cmkms.common.memory import keep_memory_flat
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
 from cmkms.config.files import file_version, is_missing
@@ -444,6 +445,7 @@ class Server:
         http = HttpServer(app, _raise_file_limit(), EXCHANGE_SECONDS)
         sock = await listen(self._options.address(self.service.operators.get(self.id)))
         address = await http.start(sock)
+        keep_memory_flat(loop.call_later)
         self._log.info(
             "kms-server is up", id=self.id, http=str(address), chain=self.chain_id, home=str(self._home.path)
         )
