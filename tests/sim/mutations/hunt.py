@@ -20,10 +20,15 @@ from tests.sim.mutations.verdicts import caught_by
 from tests.sim.roster import missing_rules as roster
 from tests.sim.verification import bugs as verification
 
+
+def _unpublished(bugs):
+    return {name: bug for name, bug in bugs.items() if name not in earlier_faults.DOUBLE_SIGNS}
+
+
 _TABLES = {
     "": registry.BUGS,
-    "commands: ": {name: bug for name, bug in commands.BUGS.items() if name not in earlier_faults.DOUBLE_SIGNS},
-    "cutover: ": cutover.BUGS,
+    "commands: ": _unpublished(commands.BUGS),
+    "cutover: ": _unpublished(cutover.BUGS),
     "core: ": core.BUGS,
     "roster: ": roster.BUGS,
     "verification: ": verification.BUGS,

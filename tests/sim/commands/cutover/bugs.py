@@ -77,7 +77,7 @@ _THERE = "activate; obey; obey; wait 5"
 
 BUGS = {
     "cutover-beside-running-node": fault(
-        _take_any_connection_for_the_end, _RUNNING, Plan.parse("node-sentry", "start spare; activate; wait 5")
+        _take_any_connection_for_the_end, _RUNNING, Plan.parse("node-own", "start spare; activate; wait 5")
     ),
     "abandoned-cutover-takes-key": fault(
         _check_only_once,
@@ -88,7 +88,7 @@ BUGS = {
         _skip_last_check, _RUNNING, Plan.parse("tmkms-own", "stop old; after 2 start old; activate; wait 3")
     ),
     "state-beside-tmkms-configuration": fault(
-        _look_beside_configuration, _BY_OLD_SIGNER, Plan.parse("tmkms-own", f"{_THERE}; export; obey")
+        _look_beside_configuration, _BY_OLD_SIGNER, Plan.parse("tmkms-own", f"{_THERE}; wait 5; export; obey")
     ),
     "restored-machine": fault(
         _waive_proof_on_own_node,
