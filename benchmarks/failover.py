@@ -1,7 +1,8 @@
 """Benchmark failover: how long signing pauses when a replica is killed or stopped gracefully under load.
 
 A simulated sole validator sends back-to-back requests to three replicas, using a real node's timeouts and retries, and
-the oracle checks every response. README.md explains the figures.
+the oracle checks every response. All clusters run throughout and take turns, so that a change in the machine's speed
+affects them equally. README.md explains the figures.
 """
 
 import argparse
@@ -12,23 +13,25 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Coroutine
-from contextlib import aclosing
+from collections.abc import Callable
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.signers import CHAIN_ID, wide_console
+from benchmarks.bytecode import compile_package
+from benchmarks.signers import CHAIN_ID, CHECKOUT, DirectCluster, RelayedCluster, Release, wide_console
 from judge.chain import ChainPlan, run_chain
 from judge.latency import Distribution
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_cluster import CmkmsCluster
 from tests.support.provenance import provenance
+from tests.support.releases import command_of
 
 READY_SECONDS = 60.0
 STAND_STILL_SECONDS = 60.0
@@ -40,7 +43,7 @@ AT_ONCE_SECONDS = (0.0, 0.1)
 """The same range when the node is not at the leader, kept short because leadership follows it within 0.5 s."""
 
 AFTER_SECONDS = 0.3
-"""How long to keep watching for a pause after a stopped replica has exited."""
+"""How long to keep watching for a pause after a replica has exited."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +65,7 @@ HANDOVER = Goal(0.05, 0.05)
 class Case:
     """A fault to inject: the signal, whether it targets the leader, and whether the node is connected to the target.
 
-    If the node loses its own connection, the pause includes one or two of its 0.1 s retries.
+    If the node loses its own connection, the pause includes one or two of its 0.1 s retries. A relay keeps it open.
     """
 
     name: str
@@ -70,12 +73,15 @@ class Case:
     at_leader: bool
     at_node: bool
     goal: Goal | None = None
+    has_relay: bool = False
 
 
 CASES = (
+    Case("kill -9, leader, relay", politely=False, at_leader=True, at_node=True, goal=TAKEOVER, has_relay=True),
     Case("kill -9, leader, node elsewhere", politely=False, at_leader=True, at_node=False, goal=TAKEOVER),
     Case("kill -9, leader with the node", politely=False, at_leader=True, at_node=True, goal=TAKEOVER),
     Case("kill -9, follower with the node", politely=False, at_leader=False, at_node=True),
+    Case("SIGTERM, leader, relay", politely=True, at_leader=True, at_node=True, goal=HANDOVER, has_relay=True),
     Case("SIGTERM, leader, node elsewhere", politely=True, at_leader=True, at_node=False, goal=HANDOVER),
     Case("SIGTERM, leader with the node", politely=True, at_leader=True, at_node=True),
     Case("SIGTERM, follower with the node", politely=True, at_leader=False, at_node=True),
@@ -93,53 +99,49 @@ class Blow:
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """One signature as seen by the node: request and response times (CLOCK_MONOTONIC) and number of attempts."""
+    """One signature as seen by the node: when it arrived (CLOCK_MONOTONIC), and the number of attempts."""
 
-    asked_at: float
     answered_at: float
     attempts: int
 
 
 @dataclass(slots=True)
 class Drill:
-    """A cluster, a node that sends it back-to-back requests, and the responses so far."""
+    """A cluster, a node that sends it back-to-back requests during its turn, and the responses so far."""
 
     cluster: CmkmsCluster
     node: SimulatedNode
+    oracle: Oracle
     rng: random.Random
     answers: list[Answered] = field(default_factory=list[Answered])
+    has_turn: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def ask_on_and_on(self) -> None:
         """Run the chain until canceled."""
         async with aclosing(run_chain(self.node, ChainPlan(heights=None))) as chain:
             async for step in chain:
-                self.answers.append(Answered(step.answered_at - step.latency, step.answered_at, step.attempts))
+                self.answers.append(Answered(step.answered_at, step.attempts))
+                await self.has_turn.wait()
 
     async def strike(self, case: Case) -> Blow:
         """Set up the case, inject the fault and measure the pause, then restore the cluster."""
+        self.answers.clear()
+        self.has_turn.set()
+        await self._until(lambda: len(self.answers) > 1, "the chain runs")
         victim = await self._arrange(case)
-        del self.answers[:-1]
         await asyncio.sleep(self.rng.uniform(*(RUN_UP_SECONDS if case.at_leader and case.at_node else AT_ONCE_SECONDS)))
         begun = time.monotonic()
-        if case.politely:
-            ending = await asyncio.to_thread(self.cluster.terminate, victim)
-            gone = time.monotonic()
-            await self._until(lambda: self.answers[-1].answered_at > gone + AFTER_SECONDS, "the chain resumes")
-            blow = self._longest_silence(begun, ending)
-        else:
-            await asyncio.to_thread(self.cluster.kill, victim)
-            gone = time.monotonic()
-            await self._until(lambda: self.answers[-1].asked_at > gone, "the chain resumes")
-            first = next(answer for answer in self.answers if answer.asked_at > gone)
-            between = [answer for answer in self.answers if begun < answer.answered_at <= first.answered_at]
-            again = any(answer.attempts > 1 for answer in between)
-            blow = Blow(first.answered_at - begun, again, gone - begun)
+        await asyncio.to_thread(self.cluster.terminate if case.politely else self.cluster.kill, victim)
+        gone = time.monotonic()
+        await self._until(lambda: self.answers[-1].answered_at > gone + AFTER_SECONDS, "the chain resumes")
+        blow = self._longest_silence(begun, gone - begun)
         self.cluster.start(victim)
         await asyncio.to_thread(self.cluster.wait_ready, READY_SECONDS)
+        self.has_turn.clear()
         return blow
 
     def _longest_silence(self, begun: float, ending: float) -> Blow:
-        """Measure the longest gap between responses since the signal. Without a fault, it is about 1 ms."""
+        """Measure the longest gap between responses since the signal. Without a fault, it is one signature's time."""
         before = [answer for answer in self.answers if answer.answered_at <= begun][-1:]
         since = [answer for answer in self.answers if answer.answered_at > begun]
         silence = max(later.answered_at - earlier.answered_at for earlier, later in pairwise(before + since))
@@ -149,6 +151,8 @@ class Drill:
         """Reconnect the node until it reaches the replica that the case requires, and return the target."""
         for _ in range(20 * len(self.cluster.members)):
             leader = await asyncio.to_thread(self.cluster.leader)
+            if leader and case.has_relay:
+                return leader
             serving = await asyncio.to_thread(self.cluster.connected_to, self.node.address)
             if leader and serving and (leader == serving) is (case.at_leader and case.at_node):
                 return leader if case.at_leader else serving
@@ -167,62 +171,72 @@ class Drill:
             await asyncio.sleep(POLL_SECONDS)
 
 
-async def run(wanted: argparse.Namespace, console: Console) -> dict[Case, list[Blow]]:
+Results = dict[tuple[Case, Release], list[Blow]]
+
+
+async def run(wanted: argparse.Namespace, releases: list[Release], console: Console) -> Results:
     """Run the cases in rotation and return their results, raising SystemExit if the oracle finds a violation."""
     cases = [case for case in CASES if not wanted.case or any(part in case.name for part in wanted.case)]
-    blows: dict[Case, list[Blow]] = {case: [] for case in cases}
+    results: Results = {(case, release): [] for case in cases for release in releases}
+    async with AsyncExitStack() as stack:
+        drills = {}
+        for has_relay, release in product({case.has_relay for case in cases}, releases):
+            drills[has_relay, release] = await _start_drill(stack, wanted, release, has_relay=has_relay)
+        # If a chain halts, the group cancels the fault in progress.
+        async with asyncio.TaskGroup() as group:
+            chains = [group.create_task(drill.ask_on_and_on()) for drill in drills.values()]
+            for number in range(wanted.blows):
+                for (case, release), blows in results.items():
+                    blows.append(await drills[case.has_relay, release].strike(case))
+                console.print(f"{number + 1} of {wanted.blows} rounds", style="dim", highlight=False)
+            for chain in chains:
+                chain.cancel()
+    oracles = [drill.oracle for drill in drills.values()]
+    if violations := [*oracle.violations for oracle in oracles]:
+        raise SystemExit(f"{len(violations)} violations: {violations[0]}")
+    console.print(f"{sum(oracle.signed for oracle in oracles)} signatures checked, no violation", highlight=False)
+    return results
+
+
+async def _start_drill(
+    stack: AsyncExitStack, wanted: argparse.Namespace, release: Release, *, has_relay: bool
+) -> Drill:
+    """Start a node and three replicas, which run until `stack` is closed."""
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-")))
+    address = "tcp://127.0.0.1:0" if wanted.transport == "tcp" else f"unix://{directory}/node.sock"
     oracle = Oracle([CHAIN_ID])
-    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
-        address = "tcp://127.0.0.1:0" if wanted.transport == "tcp" else f"unix://{folder}/node.sock"
-        async with SimulatedNode(address, CHAIN_ID, witness=oracle) as node:
-            with CmkmsCluster(Path(folder), CHAIN_ID, [node.address], replicas=wanted.replicas) as cluster:
-                node.knows(await asyncio.to_thread(cluster.initialize))
-                cluster.start_all()
-                await asyncio.to_thread(cluster.wait_ready, READY_SECONDS)
-                drill = Drill(cluster, node, random.Random(wanted.seed))
-                asking = asyncio.create_task(drill.ask_on_and_on())
-                try:
-                    for number in range(wanted.blows):
-                        for case in cases:
-                            blows[case].append(await _while_asking(asking, drill.strike(case)))
-                        console.print(f"{number + 1} of {wanted.blows} rounds", style="dim", highlight=False)
-                finally:
-                    asking.cancel()
-                    await asyncio.gather(asking, return_exceptions=True)
-    if oracle.violations:
-        raise SystemExit(f"{len(oracle.violations)} violations: {oracle.violations[0]}")
-    console.print(f"{oracle.signed} signatures checked, {oracle.double_signs} double-signs", highlight=False)
-    return blows
+    node = await stack.enter_async_context(SimulatedNode(address, CHAIN_ID, witness=oracle))
+    signer = (
+        RelayedCluster(two_nodes=False, release=release)
+        if has_relay
+        else DirectCluster(at_leader=True, release=release)
+    )
+    node.knows(await asyncio.to_thread(signer.start, directory, node.address))
+    stack.callback(signer.stop)
+    await asyncio.to_thread(signer.cluster.wait_ready, READY_SECONDS)
+    return Drill(signer.cluster, node, oracle, random.Random(wanted.seed))
 
 
-async def _while_asking(asking: asyncio.Task[None], striking: Coroutine[None, None, Blow]) -> Blow:
-    """Await a fault's result, aborting the benchmark if the chain halts first."""
-    blow = asyncio.create_task(striking)
-    await asyncio.wait([blow, asking], return_when=asyncio.FIRST_COMPLETED)
-    if asking.done():
-        blow.cancel()
-        await asyncio.gather(blow, return_exceptions=True)
-        asking.result()
-    return await blow
-
-
-def table(blows: dict[Case, list[Blow]]) -> Table:
-    """Return a table with one row per case, in milliseconds."""
+def table(results: Results) -> Table:
+    """Return a table with one row per case and release, in milliseconds."""
     out = Table(header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     out.add_column("fault", no_wrap=True)
-    for heading in ("n", "median", "p90", "max", "again", "exit", "goal"):
+    for heading in ("n", "median", "p90", "max", "again", "exit", "goal", "/old"):
         out.add_column(heading, justify="right", no_wrap=True)
-    for case, made in blows.items():
-        silence = Distribution.of(blow.silence for blow in made)
+    silences = {row: Distribution.of(blow.silence for blow in blows) for row, blows in results.items()}
+    earlier = {case: silence for (case, release), silence in silences.items() if release != CHECKOUT}
+    for (case, release), blows in results.items():
+        silence = silences[case, release]
         out.add_row(
-            case.name,
+            f"{case.name} {release.commit}",
             str(silence.count),
             f"{silence.p50 * 1e3:.0f}",
             f"{silence.p90 * 1e3:.0f}",
             f"{silence.max * 1e3:.0f}",
-            str(sum(blow.asked_again for blow in made)),
-            f"{max(blow.ending for blow in made) * 1e3:.0f}",
+            str(sum(blow.asked_again for blow in blows)),
+            f"{max(blow.ending for blow in blows) * 1e3:.0f}",
             _verdict(case.goal, silence),
+            f"{silence.p50 / earlier[case].p50:.2f}" if earlier and release == CHECKOUT else "",
         )
     return out
 
@@ -233,8 +247,8 @@ def _verdict(goal: Goal | None, silence: Distribution) -> str:
     return f"{goal} {'met' if silence.p50 <= goal.median and silence.max <= goal.max else 'missed'}"
 
 
-def as_json(blows: dict[Case, list[Blow]]) -> str:
-    """Serialize every result as JSON."""
+def as_json(results: Results) -> str:
+    """Serialize every result of this checkout as JSON."""
     rows = [
         {
             "case": case.name,
@@ -242,8 +256,9 @@ def as_json(blows: dict[Case, list[Blow]]) -> str:
             "asked_again": blow.asked_again,
             "ending_ms": blow.ending * 1e3,
         }
-        for case, made in blows.items()
-        for blow in made
+        for (case, release), blows in results.items()
+        if release == CHECKOUT
+        for blow in blows
     ]
     return json.dumps(provenance("failover.json") | {"faults": rows}, indent=2) + "\n"
 
@@ -251,7 +266,6 @@ def as_json(blows: dict[Case, list[Blow]]) -> str:
 def arguments(argv: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Measure how long signing pauses when a replica fails.")
     parser.add_argument("--blows", type=int, default=20, help="faults per case (default: 20)")
-    parser.add_argument("--replicas", type=int, default=3, help="cluster size (default: 3)")
     parser.add_argument(
         "--transport", choices=["tcp", "unix"], default="tcp", help=("transport to the node (default: tcp)")
     )
@@ -259,6 +273,7 @@ def arguments(argv: list[str]) -> argparse.Namespace:
         "--case", action="append", metavar="TEXT", help=("run only cases whose name contains TEXT; repeatable")
     )
     parser.add_argument("--seed", type=int, default=1, help="random seed for the fault timing (default: 1)")
+    parser.add_argument("--against", metavar="COMMIT", help="also measure the clusters of this earlier commit")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every result to this file")
     wanted = parser.parse_args(argv)
     for part in wanted.case or ():
@@ -271,16 +286,19 @@ def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
     wanted = arguments(argv)
     console = wide_console()
-    blows = asyncio.run(run(wanted, console))
-    console.print(table(blows))
+    compile_package()
+    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
+        earlier = [Release(wanted.against, command_of(wanted.against, source))] if wanted.against else []
+        results = asyncio.run(run(wanted, [CHECKOUT, *earlier], console))
+    console.print(table(results))
     for note in (
-        "Pause at the validator in ms: from kill -9 to the next signature, or the longest gap after SIGTERM.",
+        "Pause at the validator in ms: the longest gap between two signatures after the signal.",
         "again: how often the node had to retry. exit: the replica's longest time to exit, in ms.",
-        "goal: median/max.",
+        "goal: median/max. /old: the median relative to the commit in --against.",
     ):
         console.print(note, style="dim", highlight=False)
     if wanted.json:
-        wanted.json.write_text(as_json(blows))
+        wanted.json.write_text(as_json(results))
     return 0
 
 

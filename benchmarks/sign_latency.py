@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from operator import attrgetter
 from pathlib import Path
 
 from rich import box
@@ -206,10 +207,11 @@ def table(measurements: list[Measurement], title: str, earlier_commit: str) -> T
     """Return a table with a row per signer and transport, including its p50 relative to baselines."""
     out = Table(title=title, title_justify="left", header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     out.add_column("signer", no_wrap=True)
-    for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3", "/old"):
+    for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3", "/old", "CPU/old"):
         out.add_column(heading, justify="right", no_wrap=True)
     for measurement in measurements:
         latency = measurement.latency
+        earlier_name = f"{measurement.contender.name} {earlier_commit}"
         out.add_row(
             f"{measurement.contender.name} {measurement.transport}",
             *(f"{value:.3f}" for value in (latency.p50, latency.p90, latency.p99)),
@@ -220,7 +222,8 @@ def table(measurements: list[Measurement], title: str, earlier_commit: str) -> T
             _ratio(measurement, measurements, REFERENCE),
             _ratio(measurement, measurements, Standalone.name),
             _ratio(measurement, measurements, _baseline_name(measurement.contender)),
-            _ratio(measurement, measurements, f"{measurement.contender.name} {earlier_commit}"),
+            _ratio(measurement, measurements, earlier_name),
+            _ratio(measurement, measurements, earlier_name, "cpu"),
         )
     return out
 
@@ -231,11 +234,12 @@ def _baseline_name(contender: Contender) -> str:
     return DirectCluster(at_leader=True, release=release).name
 
 
-def _ratio(measurement: Measurement, measurements: list[Measurement], name: str) -> str:
-    """Return the ratio of this p50 to another signer's on the same transport, if both were measured."""
+def _ratio(measurement: Measurement, measurements: list[Measurement], name: str, figure: str = "latency.p50") -> str:
+    """Return the ratio of a figure to another signer's on the same transport, if both were measured."""
+    figure_of = attrgetter(figure)
     for other in measurements:
         if other is not measurement and other.contender.name == name and other.transport == measurement.transport:
-            return f"{measurement.latency.p50 / other.latency.p50:.2f}"
+            return f"{figure_of(measurement) / figure_of(other):.2f}"
     return ""
 
 
@@ -323,7 +327,7 @@ def compare(options: argparse.Namespace, releases: list[Release]) -> None:
         "x3 relay: three replicas behind a relay. x3 two relays: two nodes, timed until both have the signature.",
         "Latency and total CPU in ms per signature, RSS in MB.",
         f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and x3 at leader of the same release.",
-        "/old: p50 relative to the same setup on the commit in --against.",
+        "/old, CPU/old: p50 and CPU time relative to the same setup on the commit in --against.",
     ):
         console.print(note, style="dim", highlight=False)
     if options.json:

@@ -130,7 +130,7 @@ class DirectCluster:
     signs_extensions = True
     second_node = None
 
-    _cluster: CmkmsCluster
+    cluster: CmkmsCluster
     _address: str
     _sentry: BlockingNode | None = None
     _stopping: threading.Event
@@ -154,14 +154,14 @@ class DirectCluster:
             self._sentry = BlockingNode("tcp://127.0.0.1:0")
             self._stopping = threading.Event()
             addresses.append(self._sentry.address)
-        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._home_setup)
+        self.cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._home_setup)
         self._address = address
         try:
-            pub_key = self._cluster.initialize()
-            _run_release(self._cluster, self.release)
-            self._cluster.start_all()
+            pub_key = self.cluster.initialize()
+            _run_release(self.cluster, self.release)
+            self.cluster.start_all()
         except BaseException:
-            self._cluster.close()
+            self.cluster.close()
             raise
         return pub_key
 
@@ -170,24 +170,24 @@ class DirectCluster:
         # A node that accepts no replica for too long appears to be using another signer.
         node.accept(CONNECT_SECONDS)
         node.request(encode_request(PubKeyRequest(CHAIN_ID)))
-        self._cluster.wait_ready(READY_SECONDS)
+        self.cluster.wait_ready(READY_SECONDS)
         if self._sentry is not None:
             self._accept(self._sentry, self._sentry.address, at_leader=True)
             threading.Thread(target=self._keep_leader_busy, args=(self._sentry, self._stopping), daemon=True).start()
         self._accept(node, self._address, at_leader=self._at_leader)
 
     def _accept(self, node: BlockingNode, address: str, *, at_leader: bool) -> None:
-        for _ in range(4 * len(self._cluster.members)):
+        for _ in range(4 * len(self.cluster.members)):
             node.accept(CONNECT_SECONDS)
             node.request(encode_request(PubKeyRequest(CHAIN_ID)))
             if self._has_role(self._wait_for_connection(address), leader=at_leader):
                 return
-        raise UnsettledError(f"{self.name}: could not establish the required connection\n{self._cluster.logs()}")
+        raise UnsettledError(f"{self.name}: could not establish the required connection\n{self.cluster.logs()}")
 
     def _wait_for_connection(self, address: str) -> str | None:
         """Return the replica whose status shows a connection to `address`, or None if none does in time."""
         deadline = time.monotonic() + STATUS_LAG_SECONDS
-        while (member := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
+        while (member := self.cluster.connected_to(address)) is None and time.monotonic() < deadline:
             time.sleep(POLL_SECONDS)
         return member
 
@@ -195,7 +195,7 @@ class DirectCluster:
         """Return True if `member` is the leader or a follower, as specified."""
         if member is None:
             return False
-        is_leader = member == self._cluster.leader()
+        is_leader = member == self.cluster.leader()
         return is_leader == leader
 
     def _keep_leader_busy(self, sentry: BlockingNode, stopping: threading.Event) -> None:
@@ -206,25 +206,25 @@ class DirectCluster:
                 sentry.request(message)
 
     def confirm(self) -> None:
-        serving = self._cluster.connected_to(self._address)
+        serving = self.cluster.connected_to(self._address)
         if not self._has_role(serving, leader=self._at_leader):
             raise UnsettledError(f"{self.name}: the leader or the connection changed during the measurement")
 
     @property
     def pids(self) -> tuple[int, ...]:
-        return tuple(self._cluster.replica(member).pid for member in self._cluster.members)
+        return tuple(self.cluster.replica(member).pid for member in self.cluster.members)
 
     def shut_down(self) -> None:
         """Let the replicas exit gracefully, whereas `stop` kills them."""
-        for member in self._cluster.members:
-            self._cluster.terminate(member)
+        for member in self.cluster.members:
+            self.cluster.terminate(member)
 
     def stop(self) -> None:
         if self._sentry is not None:
             self._stopping.set()
             self._sentry.close()
             self._sentry = None
-        self._cluster.close()
+        self.cluster.close()
 
 
 class RelayedCluster:
@@ -236,7 +236,7 @@ class RelayedCluster:
     signs_extensions = True
     second_node: BlockingNode | None = None
 
-    _cluster: CmkmsCluster
+    cluster: CmkmsCluster
     _relays: list[Relay]
     _cleanup: contextlib.ExitStack
 
@@ -258,22 +258,22 @@ class RelayedCluster:
                 for number, node_address in enumerate(node_addresses)
             ]
             relay_addresses = [relay.address for relay in self._relays]
-            self._cluster = cleanup.enter_context(CmkmsCluster(directory, CHAIN_ID, relay_addresses))
-            pub_key = self._cluster.initialize()
-            _run_release(self._cluster, self.release)
+            self.cluster = cleanup.enter_context(CmkmsCluster(directory, CHAIN_ID, relay_addresses))
+            pub_key = self.cluster.initialize()
+            _run_release(self.cluster, self.release)
             for relay in self._relays:
                 self._set_up(relay)
                 relay.start()
                 cleanup.callback(relay.kill_9)
-            self._cluster.start_all()
+            self.cluster.start_all()
             self._cleanup = cleanup.pop_all()
         return pub_key
 
     def _set_up(self, relay: Relay) -> None:
         """Create the relay's home, and pin its new ID in the settings of every replica."""
         unpinned_address = relay.address
-        relay.initialize(self._cluster.homes)
-        for home in self._cluster.homes.values():
+        relay.initialize(self.cluster.homes)
+        for home in self.cluster.homes.values():
             config = home / "config.toml"
             config.write_text(config.read_text().replace(unpinned_address, relay.address))
 
@@ -283,9 +283,9 @@ class RelayedCluster:
         for each_node in nodes:
             each_node.accept(READY_SECONDS)
         deadline = time.monotonic() + READY_SECONDS
-        while not (self._cluster.ready() and self._is_fully_connected()):
+        while not (self.cluster.ready() and self._is_fully_connected()):
             if time.monotonic() > deadline:
-                logs = [self._cluster.logs(), *(relay.logs() for relay in self._relays)]
+                logs = [self.cluster.logs(), *(relay.logs() for relay in self._relays)]
                 raise UnsettledError("\n".join([f"{self.name}: the replicas did not become ready", *logs]))
             for each_node in nodes:
                 each_node.request(encode_request(PingRequest()))
@@ -298,11 +298,11 @@ class RelayedCluster:
             raise UnsettledError(f"{self.name}: a relay lost a replica during the measurement")
 
     def _is_fully_connected(self) -> bool:
-        return all(len(relay.connected()) == len(self._cluster.members) for relay in self._relays)
+        return all(len(relay.connected()) == len(self.cluster.members) for relay in self._relays)
 
     @property
     def pids(self) -> tuple[int, ...]:
-        replicas = map(self._cluster.replica, self._cluster.members)
+        replicas = map(self.cluster.replica, self.cluster.members)
         return tuple(process.pid for process in (*replicas, *self._relays))
 
     def stop(self) -> None:
