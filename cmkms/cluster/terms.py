@@ -2,10 +2,15 @@
 
 Safety does not depend on this; at worst, there are temporarily two leaders. A corrupt or unwritable file therefore
 causes only a warning.
+
+A failover waits for two of these writes, one after the other. The file is therefore padded to a fixed size within one
+sector, and overwritten in place, which takes a fraction of the time that replacing a file does.
 """
 
+import os
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -17,8 +22,7 @@ from cmkms.core.files import read_bounded, write_durably
 
 _HEAD: Final = b"CMKMSTRM\0\1"
 """The file's magic number and format version."""
-_MAX_FILE_BYTES: Final = 300
-_CHECKSUM_BYTES: Final = 4
+_FILE_BYTES: Final = 300
 
 
 class TermVote(Struct, frozen=True):
@@ -51,7 +55,7 @@ class FileTermStore:
     def load(self) -> TermVote:
         """Read the file, or return term 0 if it is missing or corrupt."""
         try:
-            return _decode(read_bounded(self._path, _MAX_FILE_BYTES))
+            return _decode(read_bounded(self._path, _FILE_BYTES))
         except FileNotFoundError:
             return TermVote(0, None)
         except CmkmsError as error:
@@ -63,7 +67,7 @@ class FileTermStore:
     def store(self, vote: TermVote) -> None:
         """Write the file durably."""
         try:
-            write_durably(self._path, _encode(vote))
+            rewrite_durably(self._path, _encode(vote))
         except DiskError as error:
             self._warn(
                 f"cannot save the election state for term {vote.term}, so a restart may lose it; this does not affect "
@@ -71,16 +75,31 @@ class FileTermStore:
             )
 
 
+def rewrite_durably(path: Path, data: bytes) -> None:
+    """Durably replace a file's contents, in place if it is already of this size. Raises `DiskError` on failure."""
+    # After any failure, start over with a new file, which reports the error if it persists.
+    with suppress(OSError):
+        descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW)
+        try:
+            if os.fstat(descriptor).st_size == len(data) and os.write(descriptor, data) == len(data):
+                os.fdatasync(descriptor)
+                return
+        finally:
+            os.close(descriptor)
+    write_durably(path, data)
+
+
 def _encode(vote: TermVote) -> bytes:
     body = _HEAD + _TERM_VOTE.write(TermVote(vote.term, vote.voted_for or ""))
-    return body + U32.write(zlib.crc32(body))
+    return (body + U32.write(zlib.crc32(body))).ljust(_FILE_BYTES, b"\0")
 
 
 def _decode(data: bytes) -> TermVote:
-    """Decode the output of `_encode`. Raises `PeerProtocolError` if the data is invalid."""
-    body = data[:-_CHECKSUM_BYTES]
-    checksum = data[-_CHECKSUM_BYTES:]
-    if not body.startswith(_HEAD) or checksum != U32.write(zlib.crc32(body)):
-        raise PeerProtocolError("the file is corrupt")
-    vote = _TERM_VOTE.unpack(body, "term and vote", len(_HEAD))
-    return TermVote(vote.term, vote.voted_for or None)
+    """Decode the output of `_encode`, padded or not. Raises `PeerProtocolError` if the data is invalid."""
+    padded = data.ljust(_FILE_BYTES, b"\0")
+    with suppress(ValueError):
+        stored, _ = _TERM_VOTE.read(padded, len(_HEAD))
+        vote = TermVote(stored.term, stored.voted_for or None)
+        if _encode(vote) == padded:  # This also compares the head and the checksum.
+            return vote
+    raise PeerProtocolError("the file is corrupt")

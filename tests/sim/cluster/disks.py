@@ -12,7 +12,7 @@ from cmkms.cluster.terms import FileTermStore
 from cmkms.core.errors import DiskError
 from tests.sim.guard.disk import Killed, SimulatedDisk, SimulatedFile
 
-WRITE = "write_durably"
+WRITE = "rewrite_durably"
 """The function that `cmkms/cluster/terms.py` uses to write its file."""
 
 
