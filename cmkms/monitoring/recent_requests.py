@@ -1,14 +1,13 @@
 """A bounded record of the sign requests that all replicas have recently completed."""
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Callable
+from itertools import count
 from math import inf
-from operator import attrgetter
 from typing import Final
 
 from cmkms.common.reports import RejectedBecause, SignResult
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.eviction import to_evict_by_counts
 from cmkms.monitoring.timeline import CompletedRequest
 
 _VOTING_SECONDS: Final = 2.0
@@ -26,9 +25,11 @@ class RecentRequests:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._requests: dict[ChainId, deque[CompletedRequest]] = {}
-        self._counts = defaultdict[ChainId, Counter[str]](Counter)
-        """How many of each chain's requests are from each replica. Counting them anew would delay the next vote."""
+        self._serials = count()
+        self._requests = defaultdict[ChainId, dict[int, CompletedRequest]](dict)
+        """Each chain's requests by serial number, oldest first."""
+        self._serials_by_replica = defaultdict[ChainId, dict[str, deque[int]]](lambda: defaultdict(deque))
+        """The same requests by the replica that completed them, so that evicting one takes no search."""
         self._evicted_until: dict[ChainId, float] = {}
         self._unanswered: dict[ChainId, tuple[float, float]] = {}
         """The times of the first and last unanswered requests since the last signature, by chain."""
@@ -51,28 +52,32 @@ class RecentRequests:
             self._unanswered[chain_id] = waiting_since, request.when
         elif request.event.is_signed and request.event.reason != RejectedBecause.BLOCKED:
             self._unanswered.pop(chain_id, None)
-        requests = self._requests.setdefault(chain_id, deque())
-        requests.append(request)
-        self._counts[chain_id][request.at] += 1
+        serial = next(self._serials)
+        requests = self._requests[chain_id]
+        requests[serial] = request
+        self._serials_by_replica[chain_id][request.at].append(serial)
         if len(requests) > _MAX_REQUESTS:
             self._evict(chain_id)
 
     def _evict(self, chain_id: ChainId) -> None:
         """Drop the oldest request if it has expired, or else the oldest from the replica that has the most."""
         requests = self._requests[chain_id]
-        counts = self._counts[chain_id]
+        by_replica = self._serials_by_replica[chain_id]
         now = self._clock()
-        is_oldest_expired = now - requests[0].when > _PROTECTED_SECONDS
-        evicted = requests[0] if is_oldest_expired else to_evict_by_counts(requests, attrgetter("at"), counts)
-        requests.remove(evicted)
-        counts[evicted.at] -= 1
-        if not counts[evicted.at]:
-            del counts[evicted.at]
+        oldest = next(iter(requests.values()))
+        is_oldest_expired = now - oldest.when > _PROTECTED_SECONDS
+        serials = by_replica[oldest.at] if is_oldest_expired else max(by_replica.values(), key=len)
+        evicted = requests.pop(serials.popleft())
+        if not serials:
+            del by_replica[evicted.at]
         evicted_until = max(evicted.when, self.evicted_until(chain_id))
         self._evicted_until[chain_id] = min(evicted_until, now)  # A peer could report a time in the future.
 
     def of(self, chain_id: ChainId) -> tuple[CompletedRequest, ...]:
-        return tuple(self._requests.get(chain_id, ()))
+        return tuple(self._requests[chain_id].values())
+
+    def _last(self, chain_id: ChainId) -> CompletedRequest | None:
+        return next(reversed(self._requests[chain_id].values()), None)
 
     def evicted_until(self, chain_id: ChainId) -> float:
         """Return the time up to which a chain's requests may have been evicted."""
@@ -85,8 +90,8 @@ class RecentRequests:
 
     def quiet_seconds(self, chain_id: ChainId) -> float:
         """Return the seconds since a node last sent a request."""
-        requests = self._requests.get(chain_id)
-        return self._clock() - requests[-1].when if requests else inf
+        last = self._last(chain_id)
+        return inf if last is None else self._clock() - last.when
 
     def last_signed(self, chain_id: ChainId) -> CompletedRequest | None:
         return next((request for request in reversed(self.of(chain_id)) if request.event.is_signed), None)
@@ -98,11 +103,11 @@ class RecentRequests:
 
     def abandoned(self, chain_id: ChainId) -> CompletedRequest | None:
         """Return the last request if it got no signature, and its node is no longer repeating it."""
-        requests = self._requests.get(chain_id)
-        if not requests:
+        last = self._last(chain_id)
+        if last is None:
             return None
-        last = requests[-1]
-        if any(request.event.is_signed and request.event.hrs >= last.event.hrs for request in requests):
+        newest_first = reversed(self._requests[chain_id].values())
+        if any(request.event.is_signed and request.event.hrs >= last.event.hrs for request in newest_first):
             return None
         # A node repeats a request that timed out, but never one that was refused.
         was_refused = last.event.result == SignResult.REFUSED
