@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from prometheus_client import Counter, Gauge, Histogram, generate_latest
+from prometheus_client import Gauge, generate_latest
 
 from cmkms import __version__
 from cmkms.common.binary import inert
@@ -13,6 +13,7 @@ from cmkms.monitoring.events import ConnectionEvent, ConnectionPhase
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.monitoring.series import Counters, Histograms
 from cmkms.monitoring.timeline import LATE_SECONDS
 from cmkms.nodes.relay.answers import ReplicaRefusal
 from cmkms.privval.memberships import KeyMembership
@@ -40,27 +41,22 @@ class RelayMonitor:
         self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals")}
         registry = new_registry()
         self._registry = registry
-        self._requests = Counter(
-            "cmkms_relay_requests", "Requests from the node, by result.", ["result"], registry=registry
-        )
-        self._answers = Counter(
-            "cmkms_relay_answers", "Responses forwarded to the node, by replica.", ["replica"], registry=registry
-        )
-        self._refusals = Counter(
-            "cmkms_relay_refusals", "Refused requests, by replica.", ["replica"], registry=registry
-        )
-        self._duration = Histogram(
+        self._requests = Counters("cmkms_relay_requests", "Requests from the node, by result.", ["result"])
+        self._answers = Counters("cmkms_relay_answers", "Responses forwarded to the node, by replica.", ["replica"])
+        self._refusals = Counters("cmkms_relay_refusals", "Refused requests, by replica.", ["replica"])
+        self._duration = Histograms(
             "cmkms_relay_duration_seconds",
             "Time from a node's request to its signature, not counting deliberate waits.",
-            buckets=_BUCKETS,
-            registry=registry,
+            labels=[],
+            bounds=_BUCKETS,
         )
+        self._duration.begin()
         self._replica_connected = Gauge(
             "cmkms_relay_replica_connected", "1 if this replica is connected.", ["replica"], registry=registry
         )
         self._node_connected = Gauge("cmkms_relay_node_connected", "1 if the node is connected.", registry=registry)
         for result in ("signed", "refused"):
-            self._requests.labels(result)
+            self._requests.begin(result)
         self.use_replicas(replicas)
 
     def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
@@ -69,14 +65,14 @@ class RelayMonitor:
         for replica in self._names.values():
             self._repeats.setdefault(replica, RepeatFilter())
             # Create the series now, so that they are exported as 0 before their first event.
-            self._answers.labels(replica)
-            self._refusals.labels(replica)
+            self._answers.begin(replica)
+            self._refusals.begin(replica)
 
     # ----------------------------------------------------------------------------------------------------------- events
 
     def answered(self, replica: str, seconds: float) -> None:
-        self._requests.labels("signed").inc()
-        self._answers.labels(replica).inc()
+        self._requests.increment("signed")
+        self._answers.increment(replica)
         self._duration.observe(seconds)
         if self._last_responder and replica != self._last_responder:
             self._log.info("switched to another replica", replica=replica, before=self._last_responder)
@@ -85,7 +81,7 @@ class RelayMonitor:
             self._log.warning("a replica responded late", replica=replica, seconds=round(seconds, 3))
 
     def refused(self, replica: str, refusal: ReplicaRefusal) -> None:
-        self._refusals.labels(replica).inc()
+        self._refusals.increment(replica)
         if refusal.is_routine:
             return
         reason = refusal.description
@@ -95,7 +91,7 @@ class RelayMonitor:
             )
 
     def refusal_sent(self, refusal: ReplicaRefusal) -> None:
-        self._requests.labels("refused").inc()
+        self._requests.increment("refused")
         write = self._log.info if refusal.is_routine else self._log.warning
         write("no replica signed the node's request", reason=inert(refusal.description[:_MAX_SHOWN]))
 
@@ -164,4 +160,5 @@ class RelayMonitor:
         self._node_connected.set(self.node_state == ConnectionPhase.CONNECTED)
         for replica in self._names.values():
             self._replica_connected.labels(replica).set(replica in connected)
-        return generate_latest(self._registry)
+        recorded = (self._requests, self._answers, self._refusals, self._duration)
+        return generate_latest(self._registry) + "".join(*metric.lines() for metric in recorded).encode()
