@@ -69,12 +69,18 @@ class _RequestRecorder:
         self.refusals: Final = Counter[str]()
 
     def signed(self, event: SignEvent) -> None:
-        if event.reason == RejectedBecause.REGRESSION and self._is_relay(event.who):
+        if event.is_signed and event.seconds < STALL_SECONDS:
+            self._recent.backlog.add(partial(self._record_prompt_signature, event, self._recent.clock()))
+        elif event.reason == RejectedBecause.REGRESSION and self._is_relay(event.who):
             # A relay sends each request to several replicas, so this may be a late copy of one that a peer has signed.
             # The node has its response already. We only put off recording it until the peers have reported.
             asyncio.get_running_loop().call_later(REPORT_SECONDS, self._record_unless_copy, event)
         else:
             self._record(event)
+
+    def _record_prompt_signature(self, event: SignEvent, signed_at: float) -> None:
+        self._request_log.signed(event)
+        self._recent.record_request(event, age=self._recent.clock() - signed_at)
 
     def _record_unless_copy(self, event: SignEvent) -> None:
         """Record a refused request, unless it was only a relay's late copy of one that has been signed."""
@@ -83,6 +89,7 @@ class _RequestRecorder:
 
     def _record(self, event: SignEvent) -> None:
         """Log and count a request. If it was not signed, add whatever this replica knows about the cause."""
+        self._recent.backlog.flush()  # Keep the requests in order.
         if event.result == SignResult.REFUSED:
             self.refusals[event.label] += 1
             is_blocked = event.reason == RejectedBecause.BLOCKED

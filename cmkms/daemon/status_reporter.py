@@ -74,6 +74,7 @@ class StatusReporter:
         Each chain is examined and judged within one step, so its status is consistent, but may be slightly newer than
         that of the replica.
         """
+        self._ports.recent.backlog.flush()
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
         latency_problem = None if stall else replica.latency_problem  # A stall inflates every round trip.

@@ -28,6 +28,7 @@ from cmkms.common.reports import (
     Timings,
 )
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.backlog import Backlog
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.node_directory import NodeDirectory
 from cmkms.monitoring.recent_nodes import RecentNodes
@@ -42,8 +43,8 @@ _REPORT_SECONDS: Final = 1.0
 _SILENT_SECONDS: Final = 3 * _REPORT_SECONDS
 """If all peers are silent for longer than this, they may have signed without telling us."""
 _ONGOING_SECONDS: Final = 1.5 * _REPORT_SECONDS
-_REPORTED_SECONDS: Final = 0.001
-"""Shorter spans are not worth reporting to the peers."""
+_REPORTED_SECONDS: Final = 0.005
+"""Shorter spans are not worth reporting to the peers. Nearly every vote has a few, and they explain no missed block."""
 _ALL_CHAINS: Final = ChainId("")
 _DELIBERATE_STAGES: Final = frozenset({Stage.VERIFICATION, Stage.MEMBERSHIP, Stage.CUSTODY})
 """The stages in which a vote is held back for safety."""
@@ -72,6 +73,8 @@ class RecentActivity:
         self.nodes: Final = RecentNodes()
         self.directory: Final = NodeDirectory()
         self.unsent: Final = UnsentActivity(self.writes, clock)
+        self.backlog: Final = Backlog(clock)
+        """The local signatures that have yet to be logged, counted and recorded here."""
         self.blocks: Final = {chain_id: MissedBlocks(wall) for chain_id in chains}
         self.pause = Period(-inf, -inf)
         """When this process last failed to run."""
@@ -86,11 +89,11 @@ class RecentActivity:
     def add_chain(self, chain_id: ChainId) -> None:
         self.blocks.setdefault(chain_id, MissedBlocks(self._wall))
 
-    def record_request(self, event: SignEvent) -> None:
-        """Record a local request that was answered, or abandoned because its node disconnected."""
-        now = self.clock()
-        self.unsent.requests.append((event, now))
-        self._record(self._me, event, now, self._wall())
+    def record_request(self, event: SignEvent, age: float = 0.0) -> None:
+        """Record a local request that was answered `age` seconds ago, or abandoned because its node disconnected."""
+        ended_at = self.clock() - age
+        self.unsent.requests.append((event, ended_at))
+        self._record(self._me, event, ended_at, self._wall() - age)
 
     def record_span(
         self, chain_id: ChainId, where: Stall, seconds: float, age: float = 0.0, *, share: bool = True

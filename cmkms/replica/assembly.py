@@ -167,6 +167,7 @@ def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> No
     No request may be left out, because the peers would count a precommit that they never hear of as a missed block.
     """
     network.settle_contacts()
+    ports.recent.backlog.flush()
     events, delays, timings = ports.recent.unsent.take_report()
     vitals = VitalsReport(ports.recent.writes.stall_seconds(replica.others.me), ports.recent.unsent.take_reaches())
     messages: list[Message] = []

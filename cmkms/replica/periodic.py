@@ -56,6 +56,7 @@ class PeriodicWork:
 
     def tick(self) -> None:
         """Drive the leader election, the lease and state replication. Called every `Timing.tick` seconds."""
+        self._ports.recent.backlog.flush()
         self._replica.signatures.publish_new(self._replica.leadership.replicate)
         self._replica.leadership.tick()
 
