@@ -11,8 +11,10 @@ import typer
 from cmkms.cli.terminal import CommandClock, printable
 from cmkms.core.errors import UnavailableError
 
+_FIRST_STEP_SECONDS: Final = 0.01
+"""The first polling interval. Many waits are only for a message to the peers and their response."""
 _STEP_SECONDS: Final = 0.1
-"""The minimum polling interval. Most requests take about a millisecond."""
+"""The polling interval of a longer wait. Most requests take about a millisecond."""
 _MAX_STEP_SECONDS: Final = 1.0
 
 REPORT_AFTER_SECONDS: Final = 1.0
@@ -41,11 +43,24 @@ def request_seconds() -> float:
     return math.inf if deadline is None else max(deadline.remaining, _MIN_REQUEST_SECONDS)
 
 
+class _Pauses:
+    """The pauses between the attempts of one wait, which start short and double."""
+
+    def __init__(self) -> None:
+        self._seconds = _FIRST_STEP_SECONDS
+
+    def take(self, longest: float = _STEP_SECONDS) -> None:
+        seconds = min(self._seconds, longest)
+        time.sleep(seconds)
+        self._seconds = 2 * seconds
+
+
 def settled[Result](query: Callable[[], Result], is_changing: Callable[[Result], bool], seconds: float) -> Result:
     """Repeat `query` silently while its result is still changing, for up to `seconds`, and return the last result."""
     deadline = time.monotonic() + seconds
+    pauses = _Pauses()
     while is_changing(result := query()) and time.monotonic() < deadline:
-        time.sleep(_STEP_SECONDS)
+        pauses.take()
     return result
 
 
@@ -75,6 +90,7 @@ class Deadline:
             UnavailableError: On timeout, or if `attempt` raises WaitAbortedError.
         """
         reason = ""
+        pauses = _Pauses()
         quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
         try:
             while True:
@@ -94,9 +110,9 @@ class Deadline:
                     raise UnavailableError(f"timed out after {self._timeout_seconds:g} s: {reason}{advice}")
                 if CommandClock.now() >= quiet_until:
                     self._report(reason)
-                # Polling hundreds of chains keeps the replica busy, so pause for as long as the attempt took.
+                # Polling hundreds of chains keeps the replica busy, so pause for up to as long as the attempt took.
                 pause = min(CommandClock.now() - started_at, _MAX_STEP_SECONDS, self.remaining)
-                time.sleep(max(_STEP_SECONDS, pause))
+                pauses.take(max(_STEP_SECONDS, pause))
         except KeyboardInterrupt:
             typer.echo(f"\n{on_timeout}", err=True)
             raise

@@ -1,5 +1,6 @@
 """`--timeout` limits a whole command, not counting its prompts, and a long command reports its progress."""
 
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -7,7 +8,7 @@ import typer
 
 from cmkms.cli import deadline as deadline_module
 from cmkms.cli import terminal
-from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.core.errors import UnavailableError
 from tests.unit.signing.fakes import ManualClock
 
@@ -41,6 +42,15 @@ def test_consecutive_waits_share_the_timeout(clock):
     assert clock.now == pytest.approx(10, abs=0.2)
 
 
+@pytest.mark.parametrize("seconds", [0.005, 0.05, 0.5, 5])
+def test_wait_ends_soon_after_its_condition_is_met(clock, seconds):
+    Deadline(10).wait_for(until(clock, seconds))
+    assert clock.now <= seconds + min(seconds + 0.01, 0.1)
+    clock.now = 0.0
+    settled(lambda: clock.now, lambda now: now < seconds, 10)
+    assert clock.now <= seconds + min(seconds + 0.01, 0.1)
+
+
 def test_time_at_a_prompt_does_not_count(clock, monkeypatch):
     monkeypatch.setattr(typer, "confirm", lambda *_, **__: clock.advance(600) or True)
     deadline = Deadline(10)
@@ -72,13 +82,14 @@ def test_zero_timeout_still_makes_one_complete_silent_attempt(clock, capsys):
     assert (clock.now, capsys.readouterr().err) == (0.75, "")
 
 
-def test_slow_polls_leave_the_replica_as_much_time_again(clock):
+def test_slow_polls_soon_leave_the_replica_as_much_time_again(clock):
     begun = []
 
     def attempt():
         begun.append(clock.now)
         clock.advance(0.5)
-        until(clock, 2)()
+        until(clock, 7)()
 
     Deadline(10).wait_for(attempt)
-    assert begun == [0, 1, 2]
+    pauses = [later - earlier - 0.5 for earlier, later in pairwise(begun)]
+    assert pauses == pytest.approx([0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5, 0.5])
