@@ -104,7 +104,8 @@ def _signing_obstacles(key: OpenKey) -> dict[str, str]:
 def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:
     if request.chain is None or request.member != context.replica.others.me:
         raise OperatorError("a guard can be renewed only on its own replica, and only for a named chain")
-    return RenewGuardReply(context.replica.renew_guard(key_named(request.chain)))
+    renewed = [*filter(context.replica.renew_guard, (key_named(request.chain), *request.other_keys))]
+    return RenewGuardReply(is_renewing=bool(renewed))
 
 
 def check_approvals(context: Context, request: CheckApprovals) -> Done:

@@ -163,6 +163,8 @@ class RenewGuard(Request[RenewGuardReply], tag="renew guard", frozen=True, kw_on
     """Replace the local guard if it is lost. `member` must be the replica that receives the request."""
 
     member: str
+    other_keys: list[KeyId] = []
+    """Further keys whose guards are to be replaced if they are lost, so that one restart covers them all."""
 
 
 class CheckApprovals(Request[Done], tag="check approvals", frozen=True, kw_only=True):

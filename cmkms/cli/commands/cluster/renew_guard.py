@@ -1,5 +1,6 @@
 """`cmkms cluster renew-guard`: replace a lost guard, and admit the new one."""
 
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Annotated
@@ -46,9 +47,9 @@ def renew_guard(
         return
     for chain, problem in first_of_each_chain(lost).items():
         typer.echo(f"{chain:<12} {printable(problem)}")
-    key_clients = [ReplicaClient(home, chain_of(key_id), key_id) for key_id in lost]
+    key_clients = {key_id: ReplicaClient(home, chain_of(key_id), key_id) for key_id in lost}
     is_local_replica = name == cluster.me
-    if not is_local_replica and not all(_would_rejoin(client, name) for client in key_clients):
+    if not is_local_replica and not all(_would_rejoin(client, name) for client in key_clients.values()):
         # Only a replica's own operator may discard its guard. After that, this host may need to approve as well.
         raise OperatorError(
             f"{name}'s guard can only be renewed on its own host; the other replicas keep signing in the meantime. "
@@ -57,9 +58,9 @@ def renew_guard(
     confirm(f"Replace {name}'s guard?", yes=yes)
 
     # Discarding a guard restarts the replica, which clears its approvals, so approve only after the last one.
-    for client, key_id in zip(key_clients, lost, strict=True):
+    for key_id, client in key_clients.items():
         if is_local_replica and deadline.wait_for(partial(_has_old_guard, client, key_id, name)):
-            deadline.wait_for(partial(client.call, RenewGuard(member=name)))
+            deadline.wait_for(partial(_discard_guards, key_clients, key_id, name))
         deadline.wait_for(partial(_require_new_guard, client, key_id, name), "Run this command again")
     lost_chains = {chain_of(key_id) for key_id in lost}
     affected = [client for client in chain_clients if client.chain in lost_chains]
@@ -67,7 +68,7 @@ def renew_guard(
 
     # The relay knows a replica by its identity, which is new only if the whole home was lost.
     with suppress(UnavailableError):  # The renewal has succeeded, and the status reports a rejection too.
-        renewed = key_clients[0].call(GetMachines())
+        renewed = ReplicaClient(home).call(GetMachines())
         if identities_of(name, renewed) - identities_of(name, cluster):
             wait_for_relays(affected)
 
@@ -91,17 +92,24 @@ def _would_rejoin(client: ReplicaClient, name: str) -> bool:
         return False
 
 
+def _discard_guards(key_clients: Mapping[KeyId, ReplicaClient], key_id: KeyId, name: str) -> None:
+    """Have the replica discard a key's guard, and the other old ones with it. An older release ignores the others."""
+    others = [other for other, client in key_clients.items() if other != key_id and not _would_rejoin(client, name)]
+    key_clients[key_id].call(RenewGuard(member=name, other_keys=others))
+
+
 def _require_new_guard(client: ReplicaClient, key_id: KeyId, name: str) -> None:
     """Raise NotYetError until the member has replaced its lost guard."""
-    problems = client.call(GetMachines()).guard_problems
-    if key_id in problems and name not in problems[key_id]:
-        return  # The same command on another host has already completed the renewal.
     try:
-        plan = client.call(PlanChange(members=[f"+{name}"]))
+        if name in client.call(PlanChange(members=[f"+{name}"])).new:
+            return
+        wait = NotYetError(f"{name} still has its old guard")
     except (OperatorError, UnavailableError) as error:
-        raise NotYetError(error) from None
-    if name not in plan.new:
-        raise NotYetError(f"{name} still has its old guard")
+        wait = NotYetError(error)
+    # The same command on another host may have completed the renewal. Ask that last, since the reply covers every key.
+    problems = client.call(GetMachines()).guard_problems
+    if key_id not in problems or name in problems[key_id]:
+        raise wait
 
 
 def _has_old_guard(client: ReplicaClient, key_id: KeyId, name: str) -> bool:

@@ -115,6 +115,22 @@ async def test_lost_guard_of_one_chain_does_not_affect_another(pair):
         await pair.sign()
 
 
+async def test_renewing_the_guards_of_all_chains_takes_one_restart(pair):
+    await pair.sign()
+    member, _, _ = pair.cluster.members
+    replica = pair.cluster.replica(member)
+    pair.cluster.kill(member)
+    for chain in CHAINS:
+        (replica.home / "data" / chain / "guard").unlink()
+    await pair.restart(member)
+
+    said = await asyncio.to_thread(run_cmkms, "cluster", "renew-guard", member, "--yes", "--home", str(replica.home))
+
+    assert all(f"done: the members for chain {chain}" in said for chain in CHAINS)
+    assert replica.log_file.read_text().count('"stopping"') == 1
+    await pair.sign()
+
+
 async def test_export_and_missed_reclaim_of_one_chain_do_not_affect_another(pair):
     await pair.sign()
     (kept, moved) = CHAINS

@@ -183,7 +183,7 @@ EXCHANGES = (
             needs_confirmation=False,
         ),
     ),
-    (RenewGuard(chain="net", member="a"), RenewGuardReply(is_renewing=True)),
+    (RenewGuard(chain="net", member="a", other_keys=["other"]), RenewGuardReply(is_renewing=True)),
     (CheckApprovals(changing=[]), Done()),
     (
         PlanChange(**_CHANGE, allow_no_effect=True),
