@@ -58,6 +58,8 @@ from cmkms.signing.last_signature import Signatures
 
 _GROWTH_SECONDS: Final = 30.0
 """How long the timeouts keep growing. The limit bounds the delay that an unresponsive leader can cause."""
+_QUEUED_SECONDS: Final = 30.0
+"""How long other keys' ballots excuse a leader from starting this one. The limit keeps it from stalling that way."""
 _EXTENSION_SECONDS: Final = 1.0
 """How long a leader's requests keep restarting the timer, which gives it time to outbid the members' promises."""
 _TIMER_SLACK_SECONDS: Final = 0.001
@@ -161,6 +163,8 @@ class BallotLeader:
 
     def _check_timer(self, leaders: list[str], now: float) -> None:
         """Advance to the next ballot if the current one has timed out."""
+        if self._is_queued(now):
+            self._restart_timer()
         if now < self._times_out_at:
             return
         leader = self._current_leader(leaders)
@@ -175,6 +179,14 @@ class BallotLeader:
         self._current_ballot_number = timed_out_ballot + 1
         self._own_ballot = None
         self._restart_timer()
+
+    def _is_queued(self, now: float) -> bool:
+        """Return True if the ballot has not begun because the leader is working through other keys.
+
+        If it timed out meanwhile, two members would soon lead it at once, and hold its votes while they compete.
+        """
+        has_begun = self._own_ballot is not None or self._guards.local.closed is not None
+        return not has_begun and self._limit.is_advancing and now < self._started_at + _QUEUED_SECONDS
 
     def follow(self, member: str, ballot: int, approved: ApprovedPlan | None) -> None:
         """Handle a request from `member`, the leader of `ballot`, by advancing to that ballot if the rules allow it.

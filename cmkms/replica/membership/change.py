@@ -202,7 +202,7 @@ class RosterChange:
         approval = self.approvals.most_supported_approval
         if approval is not None:
             self._join_if_new(roster, approval)
-        plan_or_obstacle = self.approvals.plan(roster)
+        plan_or_obstacle = None if approval is None else self.approvals.plan(roster, approval)
         has_leaders_plan = isinstance(state, BallotLeader) and state.offered_plan is not None
         available = {*self._peer_rosters, self._info.me}  # The replicas that are known to speak this protocol.
         if isinstance(plan_or_obstacle, ApprovedPlan):

@@ -253,15 +253,11 @@ class Approvals:
 
     # --------------------------------------------------------------------------------------------------------- planning
 
-    def plan(self, roster: Roster) -> ApprovedPlan | Problem | None:
-        """Return the approved plan if it is ready to run, otherwise the condition (if any) that it is waiting for.
+    def plan(self, roster: Roster, approval: Approval) -> ApprovedPlan | Problem | None:
+        """Return the plan for a change if it is ready to run, otherwise the condition (if any) that it is waiting for.
 
         If the plan needs new key shares, this also starts dealing them.
         """
-        approval = self.most_supported_approval
-        if approval is None:
-            return None
-
         # Enough operators must have approved the change.
         approvers = self.approved_by(approval)
         is_reset = approval.lowers_to is not None

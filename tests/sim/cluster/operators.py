@@ -58,15 +58,15 @@ def _state_of(host):
     return UNKNOWN if state is None else initial_watermark(state)
 
 
-def give_up_guard(host):
+def give_up_guard(host, chain=CHAIN):
     """Put a cluster member's home in the state that `cmkms guard replace` leaves it in."""
-    if host.disk.exists(host.files.path):
-        host.disk.mark_lost(host.files.path)
-    host.files.joins_file.parent.mkdir(mode=0o700, exist_ok=True)
-    host.files.joins_file.write_bytes(b"{}")
     home = host.home
-    files = host.files
-    for path in (home.disabled_file(CHAIN), home.activation_marker(CHAIN), files.rosters_file):
+    files = replace(host.files, key_id=chain)
+    if host.disk.exists(files.path):
+        host.disk.mark_lost(files.path)
+    files.joins_file.parent.mkdir(mode=0o700, exist_ok=True)
+    files.joins_file.write_bytes(b"{}")
+    for path in (home.disabled_file(chain), home.activation_marker(chain), files.rosters_file):
         path.unlink(missing_ok=True)
 
 

@@ -359,13 +359,16 @@ class Process:
             chain = msgspec.structs.replace(chain, rpc=("the ledger",))
             key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # only a whole key can rotate to a whole key
         loaded = [LoadedKey(chain, key, host.files)]
-        never_signed = {CHAIN} if host.never_signed else set()
+        for chain_id in host.other_chains:
+            files = msgspec.structs.replace(host.files, key_id=chain_id)
+            loaded.append(LoadedKey(msgspec.structs.replace(chain, id=chain_id), KEY, files))
+        never_signed = {CHAIN, *host.other_chains} if host.never_signed else set()
         keys = Keys(host.key, loaded, shares_of(host), never_signed)
         return build_replica(host.config(chain), keys, self.ports, nullcontext)
 
     def _ports(self):
         host = self.host
-        recent = RecentActivity(host.name, [CHAIN], lambda _request: None, host.clock, host.wall)
+        recent = RecentActivity(host.name, [CHAIN, *host.other_chains], lambda _request: None, host.clock, host.wall)
         return Ports(
             environment=Environment(host.clock, host.wall, self.later, partial(self.later, 0.0), Log(host)),
             every=self._every,

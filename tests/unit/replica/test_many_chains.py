@@ -1,5 +1,8 @@
 """Scaling to many chains: cost grows linearly, and a cluster enforces its key limit."""
 
+from functools import partial
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
@@ -249,9 +252,31 @@ def test_periodic_work_for_inactive_keys_does_not_grow_beyond_fifty(tmp_path):
     assert reports(100) == reports(50) > 0
 
 
+def ballot_limit(clock, on_turn=lambda _key_id: None):
+    environment = SimpleNamespace(clock=lambda: clock.now, call_soon=partial(clock.later, 0.0))
+    return BallotLimit(environment, on_turn)
+
+
+def test_finished_ballot_passes_its_turn_to_the_first_key_that_still_wants_one():
+    clock = ManualClock()
+    offered = []
+
+    def on_turn(key_id):
+        offered.append(key_id)
+        if key_id != "led by a peer":
+            assert limit.acquire(key_id)
+
+    limit = ballot_limit(clock, on_turn)
+    for key_id in (*range(MAX_BALLOTS), "led by a peer", "next", "last", "next"):
+        limit.acquire(key_id)
+    limit.release(0)
+    clock.advance(0)
+    assert offered == ["led by a peer", "next"]
+
+
 def test_ballots_take_turns_and_a_stuck_one_gives_way():
     clock = ManualClock()
-    limit = BallotLimit(lambda: clock.now)
+    limit = ballot_limit(clock)
     keys = [f"c-{n}" for n in range(MAX_BALLOTS + 1)]
     assert [*map(limit.acquire, keys)] == [True] * MAX_BALLOTS + [False]
     assert limit.acquire(keys[0]), "a retry keeps its place"
@@ -263,7 +288,7 @@ def test_ballots_take_turns_and_a_stuck_one_gives_way():
 
 def test_no_further_guard_closes_while_slow_ballots_are_in_progress():
     clock = ManualClock()
-    limit = BallotLimit(lambda: clock.now)
+    limit = ballot_limit(clock)
     for number in range(MAX_BALLOTS):
         limit.count_closed(f"c-{number}")
     clock.advance(CLOSED_SECONDS - 0.1)
