@@ -4,7 +4,6 @@ Such a command spends most of its time importing code that it never calls, so it
 and commands that change something do not, because they must not stop halfway to look for a module.
 """
 
-import atexit
 import gc
 import sys
 
@@ -35,7 +34,6 @@ def start_quickly() -> None:
     sys.set_lazy_imports_filter(_may_defer)
     sys.set_lazy_imports("all")
     gc.set_threshold(_YOUNG_OBJECTS)
-    atexit.register(gc.freeze)  # Collecting garbage just before the exit would take a sixth of the time.
 
 
 def _may_defer(importer: str | None, _imported: str, _names: tuple[str, ...] | None) -> bool:
