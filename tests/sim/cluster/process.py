@@ -368,7 +368,7 @@ class Process:
 
     def _ports(self):
         host = self.host
-        recent = RecentActivity(host.name, [CHAIN, *host.other_chains], lambda _request: None, host.clock, host.wall)
+        recent = RecentActivity(host.name, [CHAIN], lambda _request: None, host.clock, host.wall)
         return Ports(
             environment=Environment(host.clock, host.wall, self.later, partial(self.later, 0.0), Log(host)),
             every=self._every,
