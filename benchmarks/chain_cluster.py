@@ -1,20 +1,23 @@
 """A three-replica cluster that serves many chains, set up and changed with the commands that an operator would run."""
 
 import asyncio
+import compileall
 import re
 import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import AsyncGenerator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from collections.abc import AsyncGenerator, Generator
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 from benchmarks.bytecode import compile_package
+from benchmarks.signers import CHECKOUT, Release
 from benchmarks.voters import Voter, request_first_votes, start_voters
 from judge.replica_status import parse_status
-from judge.signer_process import CMKMS, SignerProcessError, free_port, run_cmkms
+from judge.signer_process import SignerProcessError, environment, free_port
+from tests.support.releases import command_of
 
 MEMBERS = ("kms-0", "kms-1", "kms-2")
 TIMEOUT = "--timeout=300"
@@ -26,11 +29,38 @@ _LEADER_ROUNDS = 10
 _HTTP = build_opener(ProxyHandler({}))
 
 
-class ChainCluster:
-    """Replicas that use one key for every chain in `nodes`, which maps chain IDs to node addresses."""
+@contextmanager
+def releases_to_compare(against: str | None) -> Generator[list[Release]]:
+    """Yield this checkout, followed by the commit `against` if there is one."""
+    compile_package()
+    with tempfile.TemporaryDirectory(prefix="cmkms-release-") as source:
+        earlier = [Release(against, command_of(against, source))] if against else []
+        compileall.compile_dir(source, quiet=1)
+        yield [CHECKOUT, *earlier]
 
-    def __init__(self, directory: Path, nodes: dict[str, str]) -> None:
+
+def run_command(release: Release, *arguments: str | Path, check: bool = True) -> str:
+    """Run a command of `release`, and return its output. With `check`, it must succeed."""
+    command = (*release.command, *arguments)
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment(), check=False
+    )
+    if check and done.returncode:
+        raise SignerProcessError(f"`cmkms {' '.join(map(str, arguments))}` failed:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+class ChainCluster:
+    """Replicas for the chains in `nodes`, which maps chain IDs to node addresses.
+
+    They use one new key for every chain, or else the keys of the signer that is configured in `source`.
+    """
+
+    def __init__(
+        self, directory: Path, nodes: dict[str, str], release: Release = CHECKOUT, *, source: Path | None = None
+    ) -> None:
         compile_package()
+        self._release = release
         self._directory = directory
         (first, address), *others = nodes.items()
         self._first_chain = f"--chain-id={first}", f"--validator-addr={address}"
@@ -39,7 +69,10 @@ class ChainCluster:
         self._http_addresses = {member: f"127.0.0.1:{free_port()}" for member in MEMBERS}
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         replicas = (f"--replica={member}={address}" for member, address in self._addresses.items())
-        run_cmkms("cluster", "init", "--out", str(directory), *self._first_chain, "--generate-key", *replicas)
+        if source is not None:
+            run_command(release, "import", source, "--out", directory, *replicas)
+            return
+        run_command(release, "cluster", "init", "--out", directory, *self._first_chain, "--generate-key", *replicas)
         for member in MEMBERS:
             self._add_tables(member)
 
@@ -54,22 +87,23 @@ class ChainCluster:
         """Start replicas without waiting for them."""
         for member in members:
             arguments = ("start", "--home", self.home(member), "--http-addr", self._http_addresses[member])
+            command = (*self._release.command, *arguments)
             with (self._directory / f"{member}.log").open("ab") as log:
-                process = subprocess.Popen((*CMKMS, *arguments), stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+                process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
             self._running[member] = process
 
     def wait_until_connected(self) -> None:
         self.run(MEMBERS[0], "cluster", "wait", "--all", "--skip-inactive", TIMEOUT)
 
-    def activate(self) -> float:
+    def activate(self, starting_point: str = "--never-signed") -> float:
         """Activate every chain, and return the seconds that the command took."""
-        return self.run(MEMBERS[0], "cluster", "activate", "--never-signed", "--yes", TIMEOUT)
+        return self.run(MEMBERS[0], "cluster", "activate", starting_point, "--yes", TIMEOUT)
 
     def leader(self) -> str:
         """Return the leader's ID. On a busy machine, an election may be under way, so ask several times."""
         for member in [*self._running] * _LEADER_ROUNDS:
-            status = parse_status(run_cmkms("status", "--output=json", f"--home={self.home(member)}").encode())
-            if status.is_leader:
+            status = run_command(self._release, "status", "--output=json", "--home", self.home(member))
+            if parse_status(status.encode()).is_leader:
                 return member
         raise SignerProcessError("the cluster has no leader")
 
@@ -78,29 +112,44 @@ class ChainCluster:
         process.kill()
         process.wait()
 
-    def replace(self, member: str) -> float:
-        """Replace a killed replica with a new host, and return the seconds that `cmkms cluster add` took."""
-        home = self.home(member)
-        via = next(iter(self._running))
-        shutil.rmtree(home)
-        address = self._addresses[member] = f"127.0.0.1:{free_port()}"
+    def start_replacement(self, member: str) -> str:
+        """Set up a new host for a killed replica with a copy of the key, start it, and return its line."""
+        flags = self._vacate(member)
         peers = (f"--peer={name}={listed}" for name, listed in self._addresses.items())
-        said = run_cmkms(
-            "init", f"--home={home}", f"--id={member}", f"--raft-addr={address}", *self._first_chain, *peers
-        )
-        shutil.copy(self.home(via) / KEY_FILE, home / KEY_FILE)
+        said = run_command(self._release, "init", *flags, *self._first_chain, *peers)
+        shutil.copy(self.home(self._survivor) / KEY_FILE, self.home(member) / KEY_FILE)
         self._add_tables(member)
         self.start(member)
-        (line,) = re.findall(r"cmkms cluster add (\S+)", said)
-        return self.run(via, "cluster", "add", line, "--yes", TIMEOUT)
+        return _word_after("cmkms cluster add", said)
+
+    def start_invited_replacement(self, member: str) -> str:
+        """Like `start_replacement`, but the new host gets only an invitation."""
+        invited = run_command(self._release, "cluster", "invite", "--home", self.home(self._survivor))
+        invitation = _word_after("install.sh --join", invited)
+        said = run_command(self._release, "init", *self._vacate(member), f"--join={invitation}")
+        self.start(member)
+        return _word_after("cmkms cluster add", said)
+
+    def add(self, line: str) -> float:
+        """Admit a new host, and return the seconds that the command took."""
+        return self.run(self._survivor, "cluster", "add", line, "--yes", TIMEOUT)
+
+    def remove(self, member: str) -> float:
+        """Remove a killed replica, and return the seconds that the command took."""
+        return self.run(self._survivor, "cluster", "remove", member, "--yes", TIMEOUT)
+
+    def renew_guards(self, member: str) -> float:
+        """Restart a killed replica without its guards, and return the seconds that their renewal took."""
+        for guard in self.home(member).glob("data/*/guard"):
+            guard.unlink()
+        self.start(member)
+        self.run(member, "cluster", "wait", TIMEOUT)
+        return self.run(member, "cluster", "renew-guard", member, "--yes", TIMEOUT)
 
     def run(self, member: str, *command: str, check: bool = True) -> float:
         """Run a command in a replica's home, and return the seconds that it took. With `check`, it must succeed."""
         begun = time.monotonic()
-        arguments = (*CMKMS, *command, "--home", self.home(member))
-        done = subprocess.run(arguments, capture_output=True, text=True, check=False)
-        if check and done.returncode:
-            raise SignerProcessError(f"`cmkms {' '.join(command)}` failed:\n{done.stderr}")
+        run_command(self._release, *command, "--home", self.home(member), check=check)
         return time.monotonic() - begun
 
     def get(self, member: str, path: str) -> float:
@@ -114,19 +163,37 @@ class ChainCluster:
         for member in tuple(self._running):
             self.kill(member)
 
+    @property
+    def _survivor(self) -> str:
+        """The replica that has been running the longest."""
+        return next(iter(self._running))
+
+    def _vacate(self, member: str) -> tuple[str, ...]:
+        """Delete a replica's home, and return the flags of `cmkms init` for a new host with its ID."""
+        shutil.rmtree(self.home(member))
+        address = self._addresses[member] = f"127.0.0.1:{free_port()}"
+        return f"--home={self.home(member)}", f"--id={member}", f"--raft-addr={address}"
+
     def _add_tables(self, member: str) -> None:
         with (self.home(member) / "config.toml").open("a") as config:
             config.write(self._tables)
 
 
+def _word_after(words: str, output: str) -> str:
+    (word,) = re.findall(rf"{re.escape(words)} (\S+)", output)
+    return word
+
+
 @asynccontextmanager
-async def connected_cluster(chains: int) -> AsyncGenerator[tuple[ChainCluster, list[Voter]]]:
+async def connected_cluster(
+    chains: int, release: Release = CHECKOUT
+) -> AsyncGenerator[tuple[ChainCluster, list[Voter]]]:
     """Run a cluster that has yet to be activated, and a node for each of its chains."""
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-chains-")))
         voters = await start_voters(stack, chains)
         addresses = {voter.node.chain_id: voter.node.address for voter in voters}
-        cluster = stack.enter_context(closing(ChainCluster(directory, addresses)))
+        cluster = stack.enter_context(closing(ChainCluster(directory, addresses, release)))
         cluster.start(*MEMBERS)
         await asyncio.gather(*(voter.node.pub_key() for voter in voters))
         await asyncio.to_thread(cluster.wait_until_connected)

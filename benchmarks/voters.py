@@ -18,9 +18,9 @@ MAX_STAGGER_SECONDS = 0.05
 class Voter:
     """A simulated node that requests consecutive prevotes and precommits."""
 
-    def __init__(self, node: SimulatedNode) -> None:
+    def __init__(self, node: SimulatedNode, first_height: int = 1) -> None:
         self.node = node
-        self._steps = count(2)
+        self._steps = count(2 * first_height)
 
     async def vote(self) -> float:
         """Request the next vote, and return the seconds until it was signed."""
@@ -30,7 +30,7 @@ class Voter:
         return answer.waited
 
 
-async def start_voters(stack: AsyncExitStack, chains: int) -> list[Voter]:
+async def start_voters(stack: AsyncExitStack, chains: int, first_height: int = 1) -> list[Voter]:
     """Start a node for each chain. When `stack` closes, raise SystemExit if a vote was refused or wrongly signed."""
     oracle = Oracle(None, extensions=False)
 
@@ -42,7 +42,7 @@ async def start_voters(stack: AsyncExitStack, chains: int) -> list[Voter]:
     nodes = [SimulatedNode("tcp://127.0.0.1:0", f"chain-{number}", witness=oracle) for number in range(chains)]
     for node in nodes:
         await stack.enter_async_context(node)
-    return [*map(Voter, nodes)]
+    return [Voter(node, first_height) for node in nodes]
 
 
 async def vote_at_once(voters: Iterable[Voter]) -> None:

@@ -9,11 +9,21 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks.chain_cluster import MEMBERS, PAGES, SETTLE_SECONDS, ChainCluster, activate, connected_cluster
+from benchmarks.chain_cluster import (
+    MEMBERS,
+    PAGES,
+    SETTLE_SECONDS,
+    ChainCluster,
+    activate,
+    connected_cluster,
+    releases_to_compare,
+)
+from benchmarks.signers import Release
 from benchmarks.voters import Voter, vote_at_once, vote_during
 from cmkms.config.home import Home
 from cmkms.monitoring.http.app import REST_RATIO
@@ -41,9 +51,9 @@ class Wait(NamedTuple):
     longest_vote: float | None = None
 
 
-async def cluster_waits(chains: int) -> AsyncIterator[Wait]:
-    """Take a cluster with `chains` chains from its activation to the replacement of a replica."""
-    async with connected_cluster(chains) as (cluster, voters):
+async def cluster_waits(chains: int, release: Release) -> AsyncIterator[Wait]:
+    """Take a cluster with `chains` chains from its activation to the replacement and removal of a replica."""
+    async with connected_cluster(chains, release) as (cluster, voters):
         yield Wait("cluster activate", await activate(cluster, voters))
         await vote_during(asyncio.sleep(SETTLE_SECONDS), voters, BACKGROUND_VOTES)
 
@@ -61,11 +71,17 @@ async def cluster_waits(chains: int) -> AsyncIterator[Wait]:
         yield await _start(cluster, voters)
         await vote_during(asyncio.sleep(SETTLE_SECONDS), voters, BACKGROUND_VOTES)
 
-        cluster.kill(leader)
-        await vote_at_once(voters)
-        seconds, votes = await vote_during(asyncio.to_thread(cluster.replace, leader), voters, BACKGROUND_VOTES)
-        await vote_at_once(voters)
-        yield Wait("cluster add", seconds, max(votes))
+        changes = {
+            "cluster add": lambda: cluster.add(cluster.start_replacement(leader)),
+            "cluster renew-guard": partial(cluster.renew_guards, leader),
+            "cluster remove": partial(cluster.remove, leader),
+        }
+        for step, change in changes.items():
+            cluster.kill(leader)
+            await vote_at_once(voters)
+            seconds, votes = await vote_during(asyncio.to_thread(change), voters, BACKGROUND_VOTES)
+            await vote_at_once(voters)
+            yield Wait(step, seconds, max(votes))
 
 
 async def history_waits(entries: int) -> AsyncIterator[Wait]:
@@ -155,14 +171,14 @@ def _median_of(run: Callable[[], float]) -> float:
 
 def _show(size: str, wait: Wait) -> None:
     vote = "" if wait.longest_vote is None else f"{wait.longest_vote * 1000:.0f}"
-    print(f"{size:18}{wait.step:32}{wait.seconds:8.3f}{vote:>18}", flush=True)
+    print(f"{size:24}{wait.step:32}{wait.seconds:8.3f}{vote:>18}", flush=True)
 
 
-async def _measure(wanted: argparse.Namespace) -> None:
-    print(f"{'size':18}{'step':32}{'seconds':>8}{'longest vote, ms':>18}")
-    for chains in wanted.chains:
-        async for wait in cluster_waits(chains):
-            _show(f"chains: {chains}", wait)
+async def _measure(wanted: argparse.Namespace, releases: list[Release]) -> None:
+    print(f"{'size':24}{'step':32}{'seconds':>8}{'longest vote, ms':>18}")
+    for chains, release in product(wanted.chains, releases):
+        async for wait in cluster_waits(chains, release):
+            _show(f"chains: {chains} {release.commit}", wait)
     for entries in wanted.entries:
         async for wait in history_waits(entries):
             _show(f"entries: {entries}", wait)
@@ -176,7 +192,10 @@ def main() -> None:
     parser.add_argument("--chains", type=int, nargs="*", default=[1, 10, 250])
     parser.add_argument("--entries", type=int, nargs="*", default=HISTORY_ENTRIES, help="sizes of the history")
     parser.add_argument("--secret-bytes", type=int, nargs="*", default=SECRET_BYTES, help="sizes of the secrets")
-    asyncio.run(_measure(parser.parse_args()))
+    parser.add_argument("--against", metavar="COMMIT", help="also measure the chains on this earlier commit")
+    wanted = parser.parse_args()
+    with releases_to_compare(wanted.against) as releases:
+        asyncio.run(_measure(wanted, releases))
 
 
 if __name__ == "__main__":
