@@ -11,10 +11,12 @@ import os
 import tempfile
 import zlib
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -530,6 +532,7 @@ def http_request(data):
     scope |= {"method": method.decode("latin-1"), "path": path.decode("latin-1"), "raw_path": path}
     scope |= {"query_string": query, "headers": [(b"host", host)]}
     scope |= {"client": ("127.0.0.1", 1), "server": ("127.0.0.1", 8080)}
+    scope |= {"state": {"connection": SimpleNamespace(lost=Future())}}
     sent = []
 
     async def receive():
