@@ -135,8 +135,11 @@ def main() -> None:
     out = Table(title="One cluster, many chains", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     for heading in HEADINGS:
         out.add_column(heading, justify="right", no_wrap=True)
+    _, *first_values = astuple(results[0])
     for chains, *values in map(astuple, results):
-        out.add_row(str(chains), *(f"{value:.2f}" for value in values))
+        pairs = zip(values, first_values, strict=True)
+        out.add_row(str(chains), *(f"{value:.2f} ({value / first:.1f})" for value, first in pairs))
+    out.caption = "In parentheses: relative to the first row."
     wide_console().print(out)
     if given.json is not None:
         given.json.write_text(json.dumps([*map(asdict, results)], indent=2) + "\n")

@@ -65,14 +65,17 @@ def main(argv: list[str]) -> int:
     parser = argparse.ArgumentParser(description="Measure the latency of signatures over large messages.")
     parser.add_argument("--heights", type=int, default=100, help="heights, three signatures each (default: 100)")
     heights = parser.parse_args(argv).heights
-    table = Table("signer", *HEADINGS, title="p50, ms", title_justify="left", box=box.SIMPLE_HEAD)
+    table = Table(
+        "signer", *HEADINGS, title="p50 in ms, and relative to a prevote", title_justify="left", box=box.SIMPLE_HEAD
+    )
     for contender in (
         RelayedCluster(two_nodes=False),
         DirectCluster(at_leader=True),
         DirectCluster(at_leader=True, shares=True),
         Standalone(),
     ):
-        table.add_row(contender.name, *(f"{seconds * 1e3:.1f}" for seconds in measure(contender, heights)))
+        medians = measure(contender, heights)
+        table.add_row(contender.name, *(f"{seconds * 1e3:.1f} ({seconds / medians[0]:.1f})" for seconds in medians))
     wide_console().print(table)
     return 0
 

@@ -43,7 +43,7 @@ STAGES = (
     Stage("Encoding and encrypting the response", "cmkms.nodes.connection:NodeConnection._write"),
 )
 LAST_STAGE = "The response reaches the node"
-LOGGING = "cmkms.daemon.chain_nodes:_RequestRecorder.signed"
+LOGGING = "cmkms.daemon.chain_nodes:_RequestRecorder._record_prompt_signature"
 AS_REPLICA = "--as-replica"
 
 Stamps = dict[str, list[float]]
@@ -116,14 +116,16 @@ def measure(directory: Path, heights: int, pause: float) -> dict[str, list[float
 
 
 def main() -> None:
-    """Print the median duration of each stage."""
+    """Print the median duration of each stage, and its share of the whole signature's."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--heights", type=int, default=1000, help="heights, three signatures each (default: 1,000)")
     parser.add_argument("--pause", type=float, default=0.0, help="seconds between signatures (default: none)")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
-        for name, seconds in measure(Path(folder), options.heights, options.pause).items():
-            print(f"{statistics.median(seconds) * 1000:5.2f} ms  {name}")
+        stages = measure(Path(folder), options.heights, options.pause)
+    medians = {name: statistics.median(seconds) for name, seconds in stages.items()}
+    for name, seconds in medians.items():
+        print(f"{seconds * 1000:5.2f} ms {seconds / medians['Total']:5.0%}  {name}")
 
 
 if __name__ == "__main__":
