@@ -3,8 +3,8 @@
 Safety does not depend on this; at worst, there are temporarily two leaders. A corrupt or unwritable file therefore
 causes only a warning.
 
-A failover waits for two of these writes, one after the other. The file is therefore padded to a fixed size within one
-sector, and overwritten in place, which takes a fraction of the time that replacing a file does.
+A failover waits for two of these writes, one after the other. The name is therefore padded, so that the file has a
+fixed size within one sector and can be overwritten in place. That takes a fraction of the time that replacing it does.
 """
 
 import os
@@ -22,7 +22,10 @@ from cmkms.core.files import read_bounded, write_durably
 
 _HEAD: Final = b"CMKMSTRM\0\1"
 """The file's magic number and format version."""
-_FILE_BYTES: Final = 300
+_MAX_FILE_BYTES: Final = 300
+_CHECKSUM_BYTES: Final = 4
+_NAME_BYTES: Final = 255
+_PADDING: Final = "\0"
 
 
 class TermVote(Struct, frozen=True):
@@ -32,7 +35,7 @@ class TermVote(Struct, frozen=True):
     voted_for: str | None
 
 
-_TERM_VOTE: Final = Record(TermVote, term=NUMBER, voted_for=name(255))
+_TERM_VOTE: Final = Record(TermVote, term=NUMBER, voted_for=name(_NAME_BYTES))
 
 
 class TermStore(Protocol):
@@ -55,7 +58,7 @@ class FileTermStore:
     def load(self) -> TermVote:
         """Read the file, or return term 0 if it is missing or corrupt."""
         try:
-            return _decode(read_bounded(self._path, _FILE_BYTES))
+            return _decode(read_bounded(self._path, _MAX_FILE_BYTES))
         except FileNotFoundError:
             return TermVote(0, None)
         except CmkmsError as error:
@@ -90,16 +93,16 @@ def rewrite_durably(path: Path, data: bytes) -> None:
 
 
 def _encode(vote: TermVote) -> bytes:
-    body = _HEAD + _TERM_VOTE.write(TermVote(vote.term, vote.voted_for or ""))
-    return (body + U32.write(zlib.crc32(body))).ljust(_FILE_BYTES, b"\0")
+    padded_name = (vote.voted_for or "").ljust(_NAME_BYTES, _PADDING)
+    body = _HEAD + _TERM_VOTE.write(TermVote(vote.term, padded_name))
+    return body + U32.write(zlib.crc32(body))
 
 
 def _decode(data: bytes) -> TermVote:
-    """Decode the output of `_encode`, padded or not. Raises `PeerProtocolError` if the data is invalid."""
-    padded = data.ljust(_FILE_BYTES, b"\0")
-    with suppress(ValueError):
-        stored, _ = _TERM_VOTE.read(padded, len(_HEAD))
-        vote = TermVote(stored.term, stored.voted_for or None)
-        if _encode(vote) == padded:  # This also compares the head and the checksum.
-            return vote
-    raise PeerProtocolError("the file is corrupt")
+    """Decode the output of `_encode`. Raises `PeerProtocolError` if the data is invalid."""
+    body = data[:-_CHECKSUM_BYTES]
+    checksum = data[-_CHECKSUM_BYTES:]
+    if not body.startswith(_HEAD) or checksum != U32.write(zlib.crc32(body)):
+        raise PeerProtocolError("the file is corrupt")
+    vote = _TERM_VOTE.unpack(body, "term and vote", len(_HEAD))
+    return TermVote(vote.term, (vote.voted_for or "").rstrip(_PADDING) or None)
