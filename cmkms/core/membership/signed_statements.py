@@ -171,10 +171,13 @@ def progress_in(signed: SignedStatement) -> GuardProgress | None:
     return body if isinstance(body, GuardProgress) else None
 
 
-@lru_cache(maxsize=4096)  # A change rereads its statements at every step, and there may be hundreds of keys.
 def _verify(signed: SignedStatement) -> None:
-    """Raise if the signature is invalid. Only successful checks are cached."""
+    """Raise if the signature is invalid."""
     VerifyKey(signed.key).verify(_DOMAIN + signed.body, signed.signature)
+
+
+_verify_once: Final = lru_cache(maxsize=4096)(_verify)
+"""Caches the successful checks. A change rereads its statements at every step, and there may be hundreds of keys."""
 
 
 def read[Kind: Body](signed: SignedStatement, kind: type[Kind], roster: bytes) -> Kind:
@@ -185,7 +188,9 @@ def read[Kind: Body](signed: SignedStatement, kind: type[Kind], roster: bytes) -
             raise RosterError("the statement is not canonically encoded")
         if not isinstance(body, kind) or body.roster != roster:
             raise RosterError("the statement is of the wrong kind or refers to another membership")
-        _verify(signed)
+        # Every reconnection brings a new statement of progress, which is read only once and would fill the cache.
+        verify = _verify if kind is GuardProgress else _verify_once
+        verify(signed)
     except (BadSignatureError, ValueError, TypeError) as error:
         raise RosterError(f"the statement is not validly signed: {error}") from error
     return body

@@ -23,17 +23,20 @@ from cmkms.core.membership.signed_statements import (
     Agreement,
     Approval,
     ApprovedPlan,
+    GuardProgress,
     JoinStatement,
     LastVote,
     MembershipProof,
     MembershipVote,
     PromiseRecord,
     SignedStatement,
+    _verify_once,
     approvals_needed,
     check_approved,
     follow,
     for_choice,
     read,
+    signs,
     statements,
 )
 from cmkms.core.votes.hrs import NEVER
@@ -310,3 +313,12 @@ class TestMembershipProof:
         assert alone.id == ABC.id
         with pytest.raises(RosterError, match="too few votes"):
             follow(ABC, [elected(ABD, alone, by="a")])
+
+
+def test_statements_of_progress_are_verified_but_not_cached():
+    signed = signs(bytes(32))(GuardProgress(b"file", b"boot", 1))
+    before = _verify_once.cache_info()
+    assert read(signed, GuardProgress, b"file").sequence == 1
+    with pytest.raises(RosterError, match="not validly signed"):
+        read(replace(signed, signature=bytes(64)), GuardProgress, b"file")
+    assert _verify_once.cache_info() == before
