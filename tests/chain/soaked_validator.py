@@ -7,7 +7,8 @@ and compete for the signature. A wiretap in front of each node records every req
 A node catches up far more slowly than a sole validator can commit, so one that fell behind would never vote again.
 The nodes therefore create blocks only for transactions, and receive none while one of them is catching up.
 
-A restart would hide a leak, so one replica and the first relay are never killed.
+A restart would hide a leak, so one replica and the first relay are never killed. A fourth replica joins and leaves
+again, each time as a new host.
 """
 
 import json
@@ -27,9 +28,11 @@ import httpx
 
 from judge.oracle import Oracle
 from judge.recorder import read_observations
-from tests.chain.chain import NO_ROUND_IS_LOST_BY_CHANCE, READY_SECONDS, kill_all, replicas_for
+from judge.signer_process import run_cmkms
+from tests.chain.chain import NO_ROUND_IS_LOST_BY_CHANCE, READY_SECONDS, kill_all, replicas_for, watermark
 from tests.chain.node import Transport, set_value
 from tests.support.binaries import COMETBFT_0_38
+from tests.support.joining import Joiner, invitation_in
 from tests.support.logged_process import Child
 from tests.support.relay_process import Relay
 from tests.support.tcp_proxy import TcpProxy
@@ -95,6 +98,10 @@ class SoakedValidator:
         self.cluster.wait_ready(READY_SECONDS)
         for host in self.hosts:
             host.node.start()
+        self._joiner = None
+        """The fourth replica, while there is one."""
+        self._joiner_numbers = count(len(self.cluster.members))
+        ended.callback(self._stop_joiner)
         self._is_stopping = threading.Event()
         self._sender = threading.Thread(target=self._send_transactions)
         self._sender.start()
@@ -117,7 +124,8 @@ class SoakedValidator:
 
     def logs(self):
         hosts = [log() for host in self.hosts for log in (host.node.logs, host.relay.logs)]
-        return "\n".join([*hosts, self.cluster.logs()])
+        joiner = self._joiner.service.log_file.read_text() if self._joiner else ""
+        return "\n".join([*hosts, self.cluster.logs(), joiner])
 
     # ----------------------------------------------------------------------------------------------------------- faults
 
@@ -179,7 +187,42 @@ class SoakedValidator:
             self._reload([relay.process.log], "reloaded the list of replicas", relay.admit, admitted)
         self._wait_for_recovery()
 
+    def add_replica(self):
+        """Set up a new host by invitation, and have the chain advance while the quorum depends on it."""
+        invitation = invitation_in(self._run("cluster", "invite"))
+        self._joiner = joiner = Joiner(self.cluster.directory, f"node-{next(self._joiner_numbers)}")
+        # Because of the proxies, the invitation has an unreachable address for the replica that issued it.
+        entry = re.search(rf"{SURVIVOR}=\S+(#\w+)", self._run("identity", "show"))
+        joiner.init(invitation, "--peer", f"{SURVIVOR}={self.cluster.replica(SURVIVOR).raft_addr}{entry[1]}")
+        joiner.start()
+        self._run("cluster", "add", joiner.line, "--yes")
+        self._wait_for_recovery()
+
+        follower = self.cluster.others(self.cluster.leader())[-1]
+        self.cluster.pause(follower)
+        self._wait_for_blocks()
+        self.cluster.resume(follower)
+        self._wait_for_recovery()
+
+    def remove_replica(self):
+        """Remove the fourth replica. That shrinks the majority, so the manual says to stop the nodes first."""
+        for host in self.hosts:
+            host.node.stop()
+        home = self._joiner.operator.home
+        run_cmkms("cluster", "remove", self._joiner.name, "--home", str(home), "--yes", "--backed-up")
+        self._stop_joiner()
+        # No guard has lost a vote, so any height can truthfully be confirmed.
+        self._run("chain", "allow-height", CHAIN, str(watermark(self.cluster).height), "--confirm", CHAIN)
+        for host in self.hosts:
+            host.node.start()
+        self._wait_for_recovery()
+
     # ---------------------------------------------------------------------------------------------------------- helpers
+
+    def _stop_joiner(self):
+        if self._joiner is not None:
+            self._joiner.service.close()
+            self._joiner = None
 
     def _send_transactions(self):
         nodes = [host.node for host in self.hosts]
@@ -225,11 +268,14 @@ class SoakedValidator:
 
     def _wait_for_recovery(self):
         """Wait until every connection is back, every guard is voting, and both nodes have new blocks."""
-        members = {*self.cluster.members}
+        size = len(self.cluster.members) + (self._joiner is not None)
         for host in self.hosts:
             host.relay.wait_ready(READY_SECONDS)
-            wait_until(lambda relay=host.relay: {*relay.connected()} == members, READY_SECONDS, "replicas", self.logs)
+            wait_until(lambda relay=host.relay: len(relay.connected()) == size, READY_SECONDS, "replicas", self.logs)
         self.cluster.wait_ready(READY_SECONDS)
         self._run("cluster", "wait", "--all")
+        self._wait_for_blocks()
+
+    def _wait_for_blocks(self):
         height = max(host.node.height() for host in self.hosts) + 2
         wait_until(lambda: all(host.node.height() >= height for host in self.hosts), READY_SECONDS, "blocks", self.logs)

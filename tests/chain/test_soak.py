@@ -15,7 +15,7 @@ from judge import signer_process
 from judge.values import HRS
 from tests.chain.chain import watermark
 from tests.chain.commits import Flag, check_commit
-from tests.chain.soaked_validator import SURVIVOR, SoakedValidator
+from tests.chain.soaked_validator import CHAIN, SURVIVOR, SoakedValidator
 from tests.support.fork_server import launch_anew
 from tests.support.process_usage import anonymous_megabytes, count_descriptors, count_threads
 from tests.support.provenance import record_result
@@ -32,8 +32,11 @@ FAULTS = {
     SoakedValidator.kill_second_relay: True,
     SoakedValidator.pause_first_relay: True,
     SoakedValidator.kill_first_node: True,
+    SoakedValidator.add_replica: False,
+    SoakedValidator.remove_replica: True,
 }
 """Each fault, and whether it may cost a round, because it can cut off a node that has just obtained the proposal."""
+BOUNDED_LOGS = {"@history", f"{CHAIN}.rosters"}
 WARM_UP_CYCLES = 10
 RECORDED_MINUTES = 60
 """The shortest run that replaces the result in docs/design/proof."""
@@ -44,11 +47,11 @@ TOLERANCES = {"memory_mb": 2.0, "descriptors": 2, "threads": 2, "home_bytes": 10
 
 
 def home_bytes(home):
-    """Return the size of a home, apart from its history. That gains entries at every kill, up to a fixed limit."""
+    """Return the size of a home, apart from the files that record every kill or membership, up to a fixed limit."""
     total = 0
     for path in home.rglob("*"):
         with suppress(FileNotFoundError):
-            total += path.stat().st_size if path.is_file() and path.name != "@history" else 0
+            total += path.stat().st_size if path.is_file() and path.name not in BOUNDED_LOGS else 0
     return total
 
 
