@@ -25,11 +25,11 @@ class Relay:
         self.home = directory / "home"
         self.program = program
         """The command that the next relay process runs."""
-        self._listen = f"{host}:{free_port()}"
-        self._http = f"127.0.0.1:{free_port()}"
+        self.listen_addr = f"{host}:{free_port()}"
+        self.http_addr = f"127.0.0.1:{free_port()}"
         self._arguments = ("relay", "--home", str(self.home), *(("--node-rpc", node_rpc) if node_rpc else ()))
         self._child, self._standby = (self._process(directory / f"{name}.log") for name in ("relay", "standby"))
-        self.address = f"tcp://{self._listen}"
+        self.address = f"tcp://{self.listen_addr}"
         """The address that replicas dial, which includes the relay's ID after `initialize`."""
         self.noise_id = None
         """The ID by which a `noise://` node knows the relay, set by `initialize`."""
@@ -38,8 +38,8 @@ class Relay:
         """Create the relay's home. `homes` maps each replica ID to that replica's home."""
         key = json.loads((key_file or next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
         said = run_cmkms(
-            *("relay", "--save", "--home", str(self.home), "--node", self._node, "--listen", self._listen),
-            *("--pub-key", key["pub_key"]["value"], "--http-addr", self._http, *_replica_options(homes)),
+            *("relay", "--save", "--home", str(self.home), "--node", self._node, "--listen", self.listen_addr),
+            *("--pub-key", key["pub_key"]["value"], "--http-addr", self.http_addr, *_replica_options(homes)),
         )
         self.address = re.search(r'^validator_addr = "(.+)"$', said, re.MULTILINE)[1]
         if at_noise := re.search(r'^priv_validator_laddr = "noise://(\w+)@', said, re.MULTILINE):
@@ -89,7 +89,7 @@ class Relay:
     def ready(self):
         """Return True if the relay is connected to the node and to a replica."""
         try:
-            return HTTP.get(f"http://{self._http}/readyz").status_code == 200
+            return HTTP.get(f"http://{self.http_addr}/readyz").status_code == 200
         except httpx.TransportError:
             return False
 
@@ -104,7 +104,7 @@ class Relay:
         return Child([*self.program, *self._arguments], log, environment())
 
     def replicas(self):
-        return HTTP.get(f"http://{self._http}/status").json()["replicas"]
+        return HTTP.get(f"http://{self.http_addr}/status").json()["replicas"]
 
     def wait_ready(self, seconds):
         wait_until(self.ready, seconds, "the relay is ready", self.logs)
