@@ -17,7 +17,7 @@ from cmkms.replica.key.queries import is_left_out
 from cmkms.replica.ports import NodeView, Send
 
 _CURRENT_SECONDS: Final = 3.0
-"""How long an answer counts. A command asks again at least once a second."""
+"""How long an answer counts. A command asks again within two seconds."""
 _ANSWER_SECONDS: Final = 2.0
 """How long a peer can keep sending other messages without an answer, before it counts as an older release."""
 

@@ -4,8 +4,11 @@ The check covers each chain's key in use. `viability.py` has the rules. The loca
 need not be one of the new members.
 """
 
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
+from math import inf
 from typing import Final
 
 import typer
@@ -21,6 +24,11 @@ from cmkms.replica.control.replies import AccessReply
 from cmkms.replica.control.requests import GetAccess, GetMachines, PlanChange
 
 _CONTACT: Final = frozenset({Reception.SERVED, Reception.WAITING})
+_RETURN_SECONDS: Final = 1.0
+"""How long to go on to other chains before returning to one that is waiting.
+
+Each question brings the peers' answers to the previous one, which would expire during a slow pass over many chains.
+"""
 
 
 class SigningCheck:
@@ -32,22 +40,7 @@ class SigningCheck:
 
     def require_viable(self, request: PlanChange, deadline: Deadline) -> None:
         """Wait for evidence that the requested membership can sign, or raise UnavailableError with what is missing."""
-        unchecked = [*self._chains]
-
-        def check() -> None:
-            # Ask about every chain before raising, so that the replicas check all of them at the same time.
-            reasons = []
-            for chain in deadline.each_chain(tuple(unchecked), "checking"):
-                try:
-                    self._require_viable(chain, request)
-                except NotYetError as wait:
-                    reasons.append(str(wait))
-                else:
-                    unchecked.remove(chain)
-            if reasons:
-                raise NotYetError(reasons[0])
-
-        deadline.wait_for(check, "The membership was not changed")
+        self._wait_for_each(partial(self._require_viable, request=request), deadline, "The membership was not changed")
 
     def _require_viable(self, chain: ReplicaClient, request: PlanChange) -> None:
         try:
@@ -67,24 +60,48 @@ class SigningCheck:
 
         The change is complete by now, so a replica that is not ready is no reason to fail.
         """
-        obstacles = ["the replica did not respond"]
+        waits: dict[str | None, list[str]] = {}
 
-        def check() -> None:
-            nonlocal obstacles
-            surveys = {chain.chain: chain.call(GetAccess()) for chain in deadline.each_chain(self._chains, "checking")}
-            waits = {chain: _obstacles(survey, joined) for chain, survey in surveys.items()}
-            obstacles = [f"{chain:<12} {wait}" for chain in waits for wait in waits[chain]]
+        def require_signing(chain: ReplicaClient) -> None:
+            survey = chain.call(GetAccess())
+            found = waits[chain.chain] = _obstacles(survey, joined)
             # Time does not help a chain that is halted, or whose node is down.
-            for chain, survey in surveys.items():
-                if waits[chain] and chain in self._served and not survey.needs_confirmation:
-                    raise NotYetError(waits[chain][0])
+            if found and chain.chain in self._served and not survey.needs_confirmation:
+                raise NotYetError(found[0])
 
         with suppress(UnavailableError):
-            deadline.wait_for(check, "The change is complete; `cmkms status` shows when the new replicas can sign")
+            advice = "The change is complete; `cmkms status` shows when the new replicas can sign"
+            self._wait_for_each(require_signing, deadline, advice)
+        obstacles = [f"{chain:<12} {wait}" for chain in waits for wait in waits[chain]]
+        if not obstacles and len(waits) < len(self._chains):
+            obstacles = ["the replica did not respond"]
         if obstacles:
             typer.echo(printable("\n".join([*obstacles, "The change is complete. Check `cmkms status` later."])))
         else:
             typer.echo(f"{', '.join(joined)} can sign.")
+
+    def _wait_for_each(self, require: Callable[[ReplicaClient], None], deadline: Deadline, on_timeout: str) -> None:
+        """Call `require` for each chain until it stops raising NotYetError."""
+        unchecked = [*self._chains]
+
+        def check() -> None:
+            # Ask about further chains before raising, so that the replicas check many at the same time.
+            first_wait: NotYetError | None = None
+            return_at = inf
+            for chain in deadline.each_chain(tuple(unchecked), "checking"):
+                try:
+                    require(chain)
+                except NotYetError as wait:
+                    first_wait = first_wait or wait
+                    return_at = min(return_at, time.monotonic() + _RETURN_SECONDS)
+                else:
+                    unchecked.remove(chain)
+                if time.monotonic() >= return_at:
+                    break
+            if first_wait:
+                raise first_wait
+
+        deadline.wait_for(check, on_timeout)
 
 
 def _obstacles(survey: AccessReply, joined: Collection[str]) -> list[str]:
