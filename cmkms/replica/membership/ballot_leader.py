@@ -164,7 +164,8 @@ class BallotLeader:
     def _check_timer(self, leaders: list[str], now: float) -> None:
         """Advance to the next ballot if the current one has timed out."""
         if self._is_queued(now):
-            self._restart_timer()
+            # A full timeout would add up over keys whose members each wait for another to lead.
+            self._times_out_at = max(self._times_out_at, self._limit.advancing_until)
         if now < self._times_out_at:
             return
         leader = self._current_leader(leaders)
@@ -181,12 +182,12 @@ class BallotLeader:
         self._restart_timer()
 
     def _is_queued(self, now: float) -> bool:
-        """Return True if the ballot has not begun because the leader is working through other keys.
+        """Return True if the ballot has not begun, so that the leader may still be working through other keys.
 
         If it timed out meanwhile, two members would soon lead it at once, and hold its votes while they compete.
         """
         has_begun = self._own_ballot is not None or self._guards.local.closed is not None
-        return not has_begun and self._limit.is_advancing and now < self._started_at + _QUEUED_SECONDS
+        return not has_begun and now < self._started_at + _QUEUED_SECONDS
 
     def follow(self, member: str, ballot: int, approved: ApprovedPlan | None) -> None:
         """Handle a request from `member`, the leader of `ballot`, by advancing to that ballot if the rules allow it.

@@ -18,7 +18,7 @@ PREPARING_SECONDS: Final = 1.0
 CLOSED_SECONDS: Final = 10.0
 """How long a key counts toward the limit after its guard closes, so that it cannot hold up the others."""
 _ADVANCING_SECONDS: Final = 1.0
-"""How long a finished ballot shows that the keys are getting their turns."""
+"""How long the next ballot may take to begin after one has finished."""
 
 
 class BallotLimit:
@@ -33,12 +33,8 @@ class BallotLimit:
         self._counted_until: dict[KeyId, float] = {}
         self._waiting: dict[KeyId, None] = {}
         """An ordered set of the keys that were turned away."""
-        self._released_at = -inf
-
-    @property
-    def is_advancing(self) -> bool:
-        """Whether some key's ballot has finished just now, whichever replica led it."""
-        return self._environment.clock() < self._released_at + _ADVANCING_SECONDS
+        self.advancing_until = -inf
+        """Until when the keys count as getting their turns, because a ballot has finished under any leader."""
 
     def acquire(self, key_id: KeyId) -> bool:
         """Return True if a ballot for this key may start now, and count it toward the limit. Otherwise, queue it."""
@@ -56,7 +52,7 @@ class BallotLimit:
     def release(self, key_id: KeyId) -> None:
         """Stop counting a key, and pass its turn on after the votes that it has been holding."""
         self._counted_until.pop(key_id, None)
-        self._released_at = self._environment.clock()
+        self.advancing_until = self._environment.clock() + _ADVANCING_SECONDS
         if self._waiting:
             self._environment.call_soon(self._pass_turn)
 
