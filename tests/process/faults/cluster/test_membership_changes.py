@@ -107,7 +107,7 @@ async def test_mistyped_fingerprint_can_be_corrected_on_any_replica(operator):
     machines["node-3"].write_peer([line, machines["node-0"].line.partition("#")[0]])
     machines.start("node-3")
     slip = line[:-1] + ("0" if line[-1] != "0" else "1")
-    with pytest.raises(SignerProcessError, match=r"does not match the fingerprint.*The membership was not changed"):
+    with pytest.raises(SignerProcessError, match=r"does not match the fingerprint.*nothing was sent or changed"):
         await operator.run("node-0", "add", "--timeout", "3", slip)
     assert "the members for chain testnet-1 are node-0, node-1, node-2, node-3" in await operator.run(
         "node-1", "add", line
