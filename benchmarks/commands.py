@@ -1,4 +1,4 @@
-"""Compare the CPU time of the read-only commands with that of an earlier commit. README.md explains the figures."""
+"""Compare the CPU time of the read-only commands with that of an earlier commit."""
 
 import argparse
 import asyncio
