@@ -10,6 +10,7 @@ import pytest
 from hypothesis import settings
 from nacl.pwhash import argon2id
 
+from cmkms.cli.terminal import CommandPrefix
 from cmkms.keys.stores.connections import CONNECTIONS
 from judge import signer_process
 from tests.support import aws_kms, child_processes, fork_server
@@ -62,8 +63,9 @@ _SPREAD_OVER_TURNS = {
 
 @pytest.fixture(autouse=True)
 def fresh_process_state():
-    """Undo what commands leave behind when a test runs them in this process: a tight umask and open key stores."""
+    """Undo what commands leave behind when a test runs them in this process: a umask, a home and open key stores."""
     os.umask(0o022)
+    CommandPrefix.before = CommandPrefix.after = ""
     yield
     CONNECTIONS.close()
 
