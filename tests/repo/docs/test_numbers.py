@@ -65,13 +65,13 @@ def test_every_seeded_bug_was_detected():
 def readme_claims():
     """Return the passages that the README must contain, given the results."""
     latency = {row["signer"]: f"{row['p50']:.1f} ms" for row in result("latency")["signers"]}
-    gaps = [one["silence_ms"] for one in result("failover")["faults"] if one["case"] == "kill -9, leader with the node"]
+    gaps = [one["silence_ms"] for one in result("failover")["faults"] if one["case"] == "kill -9, leader, relay"]
     tmkms, cmkms = result("power_comparison")["signers"].values()
     return [
         f"{result('kills')['kills']:,} process kills",
         f"{result('power')['cuts']:,} simulated power failures",
         f"all {len(result('mutations')['bugs'])} bugs that we deliberately injected",
-        f"in about {round(median(gaps), -1):.0f} ms",
+        f"in about {round(median(gaps), -1):.0f} ms with the relay",
         f"[{cmkms['power failures']} worst-case power failures]",
         f"tmkms double-signed {tmkms['double-signs']} times, and cmkms {cmkms['double-signs']} times",
         f"takes {latency['tmkms']}, against {latency['x3 relay']} for three replicas behind the relay",
