@@ -13,6 +13,7 @@ Having glibc map large buffers separately would not do, because reading a peer's
 import ctypes
 import gc
 import mmap
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,8 @@ RELEASE_SECONDS: Final = 30.0
 """The interval at which unused memory is returned to the kernel, which takes less than a millisecond."""
 _GROWTH_BYTES: Final = 1024 * 1024
 """The growth in used memory that justifies the pause of a full collection."""
+_MAX_NEW_OBJECTS: Final = 50_000
+"""With more objects created since startup, as with hundreds of chains, that pause would delay votes too long."""
 _GC_THRESHOLDS: Final = (200, 10, 100)
 """A tenth of Python's threshold for young objects, offset by ten times its threshold for the slow, full collections."""
 
@@ -40,11 +43,13 @@ def keep_memory_flat(call_later: Timer) -> None:
     def release(smallest_size: int) -> None:
         """`smallest_size` is the least that the process has used since the last full collection."""
         size = _trim_heap()
-        if size > smallest_size + _GROWTH_BYTES:
+        is_collection_quick = sys.getallocatedblocks() < objects_at_start + _MAX_NEW_OBJECTS
+        if size > smallest_size + _GROWTH_BYTES and is_collection_quick:
             gc.collect()
             smallest_size = size = _trim_heap()
         call_later(RELEASE_SECONDS, lambda: release(min(size, smallest_size)))
 
+    objects_at_start = sys.getallocatedblocks()
     size_at_start = _resident_bytes()
     call_later(RELEASE_SECONDS, lambda: release(size_at_start))
 

@@ -77,6 +77,15 @@ def test_growth_is_measured_from_the_smallest_size_since_the_last_collection():
     """)
 
 
+def test_full_collection_is_skipped_if_it_would_delay_votes():
+    run("""
+        state_of_many_chains = [[number] for number in range(100_000)]
+        garbage = old_garbage(5_000_000)
+        release()
+        assert garbage() is not None
+    """)
+
+
 def test_every_daemon_keeps_its_memory_flat():
     sources = [path.read_text() for path in Path(cmkms.__file__).parent.rglob("*.py")]
     daemons = [source for source in sources if "uvloop.new_event_loop" in source]
