@@ -1,14 +1,13 @@
 """A three-replica cluster that serves many chains, set up and changed with the commands that an operator would run."""
 
 import asyncio
-import compileall
 import re
 import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import AsyncGenerator, Generator
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -17,7 +16,6 @@ from benchmarks.signers import CHECKOUT, Release
 from benchmarks.voters import Voter, request_first_votes, start_voters
 from judge.replica_status import parse_status
 from judge.signer_process import SignerProcessError, environment, free_port
-from tests.support.releases import command_of
 
 MEMBERS = ("kms-0", "kms-1", "kms-2")
 TIMEOUT = "--timeout=300"
@@ -27,16 +25,6 @@ PAGES = ("/status", "/metrics", "/")
 KEY_FILE = Path("priv", "priv_validator_key.json")
 _LEADER_ROUNDS = 10
 _HTTP = build_opener(ProxyHandler({}))
-
-
-@contextmanager
-def releases_to_compare(against: str | None) -> Generator[list[Release]]:
-    """Yield this checkout, followed by the commit `against` if there is one."""
-    compile_package()
-    with tempfile.TemporaryDirectory(prefix="cmkms-release-") as source:
-        earlier = [Release(against, command_of(against, source))] if against else []
-        compileall.compile_dir(source, quiet=1)
-        yield [CHECKOUT, *earlier]
 
 
 def run_command(release: Release, *arguments: str | Path, check: bool = True) -> str:

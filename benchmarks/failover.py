@@ -23,15 +23,21 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.bytecode import compile_package
-from benchmarks.signers import CHAIN_ID, CHECKOUT, DirectCluster, RelayedCluster, Release, wide_console
+from benchmarks.signers import (
+    CHAIN_ID,
+    CHECKOUT,
+    DirectCluster,
+    RelayedCluster,
+    Release,
+    releases_to_compare,
+    wide_console,
+)
 from judge.chain import ChainPlan, run_chain
 from judge.latency import Distribution
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_cluster import CmkmsCluster
 from tests.support.provenance import provenance
-from tests.support.releases import command_of
 
 READY_SECONDS = 60.0
 STAND_STILL_SECONDS = 60.0
@@ -286,10 +292,8 @@ def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
     wanted = arguments(argv)
     console = wide_console()
-    compile_package()
-    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
-        earlier = [Release(wanted.against, command_of(wanted.against, source))] if wanted.against else []
-        results = asyncio.run(run(wanted, [CHECKOUT, *earlier], console))
+    with releases_to_compare(wanted.against) as releases:
+        results = asyncio.run(run(wanted, releases, console))
     console.print(table(results))
     for note in (
         "Pause at the validator in ms: the longest gap between two signatures after the signal.",

@@ -21,10 +21,9 @@ from typing import NamedTuple
 from rich import box
 from rich.table import Table
 
-from benchmarks.bytecode import compile_package
 from benchmarks.chain_cluster import PAGES
 from benchmarks.sign_latency import requests
-from benchmarks.signers import CHAIN_ID, CHECKOUT, READY_SECONDS, Release, wide_console
+from benchmarks.signers import CHAIN_ID, READY_SECONDS, Release, releases_to_compare, wide_console
 from cmkms.common.memory import RELEASE_SECONDS
 from cmkms.config.home import Home
 from judge.blocking import BlockingNode
@@ -37,7 +36,6 @@ from tests.support.logged_process import Child
 from tests.support.plain_http import HTTP
 from tests.support.process_usage import anonymous_megabytes
 from tests.support.relay_process import Relay
-from tests.support.releases import command_of
 from tests.support.timeouts import wait_until
 
 HEIGHT_SECONDS = 0.05
@@ -180,10 +178,8 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--clients", type=int, default=1000, help="clients of each kind per port (default: 1000)")
     parser.add_argument("--against", metavar="COMMIT", help="also measure this earlier commit")
     options = parser.parse_args(argv)
-    compile_package()
-    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
-        earlier = [Release(options.against, command_of(options.against, source))] if options.against else []
-        results = {release.commit or "this checkout": measure(release, options) for release in (CHECKOUT, *earlier)}
+    with releases_to_compare(options.against) as releases:
+        results = {release.commit or "this checkout": measure(release, options) for release in releases}
     title = "anonymous memory in MB: before / peak / after"
     table = Table("process", *results, title=title, title_justify="left", box=box.SIMPLE_HEAD)
     for load in results["this checkout"]:

@@ -17,8 +17,8 @@ from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
 from pathlib import Path
 from statistics import median
 
-from benchmarks.chain_cluster import MEMBERS, TIMEOUT, ChainCluster, releases_to_compare, run_command
-from benchmarks.signers import Release
+from benchmarks.chain_cluster import MEMBERS, TIMEOUT, ChainCluster, run_command
+from benchmarks.signers import Release, releases_to_compare
 from benchmarks.voters import Voter, start_voters, vote_at_once, vote_during
 from judge.signer_process import free_port
 from tests.support.moving_validator import MovingValidator

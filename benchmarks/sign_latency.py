@@ -24,7 +24,6 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.bytecode import compile_package
 from benchmarks.signers import (
     CHAIN_ID,
     CHECKOUT,
@@ -37,6 +36,7 @@ from benchmarks.signers import (
     Standalone,
     Tmkms,
     UnsettledError,
+    releases_to_compare,
     wide_console,
 )
 from demo.pinned import PRIV_VAL_SERVER, NotBuiltError, build, cached
@@ -49,7 +49,6 @@ from judge.values import MessageType, Proposal, Time, Vote
 from judge.wire import PingRequest, SignProposalRequest, SignVoteRequest, decode_request, encode_request
 from tests.support.process_usage import cpu_seconds, resident_megabytes
 from tests.support.provenance import provenance
-from tests.support.releases import command_of
 
 EXTENSION = bytes(32)
 WARM_UP_HEIGHTS = 60
@@ -295,10 +294,8 @@ def parse_arguments(argv: list[str]) -> argparse.Namespace:
 def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
     options = parse_arguments(argv)
-    compile_package()
-    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
-        earlier = [Release(options.against, command_of(options.against, source))] if options.against else []
-        compare(options, [CHECKOUT, *earlier])
+    with releases_to_compare(options.against) as releases:
+        compare(options, releases)
     return 0
 
 

@@ -3,17 +3,21 @@
 Each starts with a new key and no history, and receives requests over the same kind of connection.
 """
 
+import compileall
 import contextlib
 import os
 import subprocess
+import tempfile
 import threading
 import time
 from base64 import b64encode
+from collections.abc import Generator
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from rich.console import Console
 
+from benchmarks.bytecode import compile_package
 from judge.blocking import BlockingNode
 from judge.chain import block_id
 from judge.errors import NodeSideError
@@ -22,6 +26,7 @@ from judge.signer_process import CMKMS, CmkmsProcess
 from judge.values import MessageType, Time, Vote
 from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
 from tests.support.relay_process import Relay
+from tests.support.releases import command_of
 
 CHAIN_ID = "arabica-0"
 """A Celestia testnet ID, so that the generated homes also sign raw bytes."""
@@ -56,6 +61,16 @@ class Release(NamedTuple):
 
 
 CHECKOUT = Release("", CMKMS)
+
+
+@contextlib.contextmanager
+def releases_to_compare(against: str | None) -> Generator[list[Release]]:
+    """Yield this checkout, followed by the commit `against` if there is one."""
+    compile_package()
+    with tempfile.TemporaryDirectory(prefix="cmkms-release-") as source:
+        earlier = [Release(against, command_of(against, source))] if against else []
+        compileall.compile_dir(source, quiet=1)
+        yield [CHECKOUT, *earlier]
 
 
 class UnsettledError(RuntimeError):

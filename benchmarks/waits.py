@@ -21,9 +21,8 @@ from benchmarks.chain_cluster import (
     ChainCluster,
     activate,
     connected_cluster,
-    releases_to_compare,
 )
-from benchmarks.signers import Release
+from benchmarks.signers import Release, releases_to_compare
 from benchmarks.voters import Voter, vote_at_once, vote_during
 from cmkms.config.home import Home
 from cmkms.monitoring.http.app import REST_RATIO
