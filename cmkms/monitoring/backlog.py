@@ -1,7 +1,7 @@
 """Record signatures in batches while they arrive in quick succession.
 
-Between two votes, other processes evict our code from the CPU's caches, so recording one signature costs nearly as much
-as recording ten. A signature that follows a pause, as on most chains, is still recorded at once.
+Between two votes, other processes evict our code from the CPU's caches, so a batch costs less than its signatures would
+one at a time. A signature that follows a pause, as on most chains, is still recorded at once.
 """
 
 from collections import deque
