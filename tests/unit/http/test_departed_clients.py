@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import time
 import weakref
 from json import dumps
 
@@ -54,9 +55,17 @@ async def test_closed_connection_is_freed_without_a_collection(protocols, served
     await protocols.freed_after(served.address, HTTP_PORT[kind])
 
 
+@pytest.fixture
+def no_rest(monkeypatch):
+    """Remove the pause after a page, which is a multiple of however long an endless one has run."""
+    monkeypatch.setattr("cmkms.monitoring.http.app.REST_RATIO", 0.0)
+
+
+@pytest.mark.usefixtures("no_rest")
 async def test_requests_leave_the_queue_of_pages_with_their_clients(protocols, served):
     def never_finishes():
         while True:
+            time.sleep(0.001)  # Let the thread that sends the flood run.
             yield
 
     served.snapshots = never_finishes
